@@ -21,7 +21,7 @@ Each package imports only from those below it:
     protocol   what roles and validators must agree on: jobs, campaigns and their results
     compute    exact arithmetic, traced graphs and optimizers
     allreduce  the fault-tolerant sum of the trainers' gradients
-    datasets   reading, storing and sealing data
+    datasets   reading and storing data
     batching   how a global batch is divided among unequal machines
     p2p        encrypted connections, peer discovery and block exchange
     ipfs       content-addressed storage and the bridge to Kubo

@@ -96,7 +96,7 @@ class Topic(StrEnum):
     UNSERVED = auto()  # too few validators or trainers for a job or campaign that is about to be opened
     UNUSUAL_SCALE = auto()
     # A contributor
-    FORGOTTEN = auto()  # a submission was revoked, and its keys were deleted on this machine
+    FORGOTTEN = auto()  # a submission was revoked, and its data was deleted on this machine
     SUBMISSION_REVEALED = "revealed"  # validators can now fetch the data
     # A trainer
     AWAITING_COMMITTEE = auto()
@@ -144,7 +144,6 @@ class Topic(StrEnum):
     DATASET_BUILT = "dataset"  # the items that a campaign's review keeps, together with its reference
     DATASET_CREATED = "created"  # imported from local data
     DATASET_EXPORTED = "pulled"  # written to a file or folder
-    DATASET_UNSEALED = "opened"  # a public copy of a sealed dataset
 
 
 class Notice(Event, frozen=True):

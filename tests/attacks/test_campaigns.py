@@ -9,19 +9,16 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from hydra_node.chain.bindings.events import Committed, ResultProposed, Revealed, RoundSettled, VoteOpened
+from hydra_node.chain.bindings.events import Committed, RoundSettled, VoteOpened
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import JobEndedError
 from hydra_node.chain.enums import Review, Role
-from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.events import Scored
-from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dht.service import Dht
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs.rendezvous import discover_peers
 from tests.support.chain.committee import skip_time
@@ -34,7 +31,6 @@ from tests.support.validator.validators import (
     WINDOW,
     ValidatorProcess,
     World,
-    eventually,
     running_world,
 )
 
@@ -105,7 +101,7 @@ async def test_hidden_provider_records(world: World, outcome: Outcome, monkeypat
         await enter(discover_peers(sponsor.node, world.client("sponsor")))
         await enter(discover_peers(host.node, world.client("honest")))
         await enter(world.time_warp(contributors=1))
-        campaign = await open_campaign(world, sponsor, sealed=True)
+        campaign = await open_campaign(world, sponsor)
         honest = campaign.submitter(host, "honest")
         scored = await honest.outcome(await honest.contribute(campaign.data(), wait=False))
         await claim(world, host, "honest")
@@ -179,42 +175,5 @@ async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: O
     outcome(
         "one dead CID in an appealed campaign with a false result",
         attacker_gain=profit(world, "liar", "dead") - OFFER.validator_fee,
-        honest_loss=unpaid(world, scored),
-    )
-
-
-@APPEALS
-async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: Outcome) -> None:
-    world.fund("sponsor", "honest", "spy", "val")
-    async with (
-        Host.start(world.folder / "host") as host,
-        Host.start(world.folder / "spy" / "host", bootstrap=[str(host.address)]) as hostile,
-        world.time_warp(contributors=1),
-    ):
-        (validator,), spy = await start(world, host, ["val"]), world.client("spy")
-        campaign = await open_campaign(world, host, sealed=True)
-        await campaign.sponsor.wait_for_committee(campaign.id)
-        await asyncio.to_thread(actions.stake, spy, Role.VALIDATOR, HYDRA)
-        honest = campaign.submitter(host, "honest")
-        submission = await honest.contribute(campaign.data(), wait=False)
-
-        def proposals() -> list[ResultProposed]:
-            spy.history.refresh()
-            return spy.history.find(ResultProposed)
-
-        await eventually(proposals, "a result", monitor=validator)
-        vote = (await asyncio.to_thread(actions.appeal, spy, campaign.id, 1)).event(VoteOpened).vote_id
-        await asyncio.to_thread(spy.voting.send, "report", vote, b"")
-        payload = Cid.parse(spy.history.find(Revealed)[0].cid)
-        with pytest.raises(KeyMissingError):
-            await KeyExchange(hostile, spy).obtain(campaign.id, payload, 5, AsyncMock(return_value=b""))
-        await eventually(lambda: len(validator.events("committed")) == 2, "the juror's ballot", monitor=validator)
-        skip_time(spy, WINDOW)
-        scored = await honest.outcome(submission)
-        await claim(world, host, "honest")
-    assert profit(world, "val") > OFFER.validator_fee
-    outcome(
-        "1 HYDRA of stake asks for sealed keys",
-        attacker_gain=profit(world, "spy"),
         honest_loss=unpaid(world, scored),
     )

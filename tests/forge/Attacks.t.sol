@@ -226,12 +226,12 @@ contract AttacksTest is Coalition {
         _judge();
     }
 
-    function test_dust_stake_obtains_sealed_keys() public {
+    function test_dust_stake_gets_a_seat() public {
         fails(StakeManager.BelowMinimumStake.selector);
         stake(Role.Validator, EVE, 1 ether);
         stake(Role.Validator, EVE, 1000 ether);
         _begin(Kind.Campaign, SPONSOR, 6);
-        // Contributors send keys to committee members, and stake alone makes nobody a member.
+        // Stake alone makes nobody a member.
         eq(committees.seat(id, EVE).weight, 0);
         _judge();
     }

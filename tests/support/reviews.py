@@ -8,15 +8,13 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import audio, items, sealing
+from hydra_node.datasets import audio, items
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.reading import infer_columns, to_items
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
@@ -47,9 +45,7 @@ def write_recordings(folder: Path) -> Path:
     return folder
 
 
-def deliver(
-    source: Path, *submissions: str, campaign: int = 1, sponsor: str = "0xMe", sealed: bool = False, **fields: Any
-) -> Delivery:
+def deliver(source: Path, *submissions: str, campaign: int = 1, sponsor: str = "0xMe", **fields: Any) -> Delivery:
     """Deal the items of `source` to `submissions`, which mark each as accepted (.), unchecked (?) or rejected (x)."""
     with open_table(source, ReadOptions(), lambda _: None) as table:
         view = RowView(infer_columns(table))
@@ -60,11 +56,7 @@ def deliver(
     for number, marks in enumerate(submissions, 1):
         own = [next(remaining) for _ in marks]
         accepted = tuple(index for index, mark in enumerate(marks) if mark != "x")
-        keys = sealing.Keys.new()
-        packed = sealing.seal(view.columns, own, keys) if sealed else items.pack(own)
-        payload = import_file(io.BytesIO(packed), store.put)
-        if sealed:
-            KeyRing(SecretStore(folder / KEYS_FOLDER)).add(KeyRecord(payload, campaign, keys.only(accepted)))
+        payload = import_file(io.BytesIO(items.pack(own)), store.put)
         if accepted:
             entries.append(entry_of(payload, campaign << 32 | number, accepted))
         verdicts = {"buckets": bytes(mark != "x" for mark in marks), "reasons": bytes(map(_MARKS.index, marks))}

@@ -59,7 +59,6 @@ class Validator:
         async with in_background(
             recovery.watch_disk(),
             recovery.run(services.watch.run),
-            recovery.run(services.keys.follow_revocations),
             recovery.run(partial(retention.fetch_results, services)),
             recovery.run(partial(retention.delete_expired, services)),
             recovery.run(partial(funds.maintain_weights, services)),

@@ -32,7 +32,6 @@ _COMMANDS = {
     "data status": "data.status",
     "data submit": "data.submit",
     "dataset create": "dataset.create",
-    "dataset open": "dataset.open_",
     "dataset pull": "dataset.pull",
     "deploy": "network.deploy",
     "device invite": "gateway.invite",

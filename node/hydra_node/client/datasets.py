@@ -25,17 +25,12 @@ class Dataset:
     def export(self, out: str | Path) -> int:
         """Download, verify, keep and save the dataset, and return its number of items.
 
-        The keys of sealed data are requested with the wallet. Public data needs no wallet. Withdrawn items are left
-        out; without a chain to tell which they are, this only warns.
+        Withdrawn items are left out; without a chain to tell which they are, this only warns.
 
         Args:
             out: A folder for `datasets.load_dataset`, a .parquet file, or an .npz file with the unscaled X and y.
         """
         return datasets.export(self._session, self.cid, Path(out))
-
-    def unseal(self) -> Dataset:
-        """Publish a decrypted copy of a sealed dataset, as a training job requires. This cannot be undone."""
-        return Dataset(self._session, datasets.publish_decrypted(self._session, self.cid))
 
     def as_source(self) -> str:
         """Return the dataset's name on the command line, which is its CID."""

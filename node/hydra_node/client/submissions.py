@@ -22,10 +22,10 @@ class Submission(Handle[Scored]):
         return next(each for each in statuses(self._session) if each.submission == self.number)
 
     def cancel(self) -> None:
-        """Revoke the submission, delete its keys and stop serving it. This cannot erase copies that others have.
+        """Revoke the submission and stop serving it. This cannot erase copies that others have.
 
-        Until the campaign closes, this forfeits the pay and the bond. After that, you keep both, and others delete
-        their keys one notice period after the campaign ends. Later jobs and exports always leave the items out.
+        Until the campaign closes, this forfeits the pay and the bond. After that, you keep both. Later jobs
+        and exports always leave the items out.
         """
         workflow.revoke(self._session, self.number)
 

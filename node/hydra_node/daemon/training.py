@@ -71,7 +71,7 @@ def launch(session: Session, client: ChainClient, options: TrainerOptions, limit
     """Take the wallet's node over, and start a trainer whose stake the user has agreed to."""
 
     async def work(report: Listener) -> None:
-        async with WalletNode(session).exclusive(client, TRAINER_PEER, keys=True) as (host, me):
+        async with WalletNode(session).exclusive(client, TRAINER_PEER) as (host, me):
             report(TrainerStarted(f"peer {host.peer_id} at {host.address}", str(host.peer_id)))
             await train_within(limits, host, client, options, wallet=session.wallet_name, me=me, report=report)
 

@@ -1,4 +1,4 @@
-"""The routes through which a sponsor reviews a campaign. They read sealed data, so a login is not enough.
+"""The routes through which a sponsor reviews a campaign. They read submissions, so a login is not enough.
 
 A browser sends the session's cookie to every port of this machine, including another user's server, and the login URL
 appears in the list of processes when a browser is opened. So these routes also need a key, which is only printed. The

@@ -4,21 +4,16 @@ A manifest is a dag-cbor node that lists accepted items and links to their paylo
 A given CID yields the same rows in the same order on every machine.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Annotated, Any, Protocol
 
 import msgspec
 from msgspec import Meta
 
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column, check_columns, to_node
-from hydra_node.datasets.errors import (
-    InvalidDataError,
-    KeyMissingError,
-    MalformedManifestError,
-)
+from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin, RowSpan
-from hydra_node.datasets.sealing import Keys
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
@@ -26,13 +21,6 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 
 MAX_GROUP_NAME = 300
 _FORMAT = "hydra-dataset-2"
-
-KeyLookup = Callable[[Cid], Keys | None]
-"""A callback that returns the keys of a sealed payload, such as `KeyRing.get_keys`."""
-
-
-def no_keys(_payload: Cid) -> Keys | None:
-    return None
 
 
 class ContentSource(Protocol):
@@ -58,7 +46,7 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The sponsor's own examples: a `payload` of `count` items, which is never sealed.
+    """The sponsor's own examples: a `payload` of `count` items.
 
     It has a `lineage` if it was taken from a dataset, such as that of an earlier campaign.
     """
@@ -162,41 +150,19 @@ def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
         raise MalformedManifestError(f"{cid}: {error.what}") from error
 
 
-def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLookup) -> list[ManifestEntry]:
-    """Return the sealed entries whose keys are missing."""
-    return [
-        entry
-        for entry in manifest.entries
-        if get_keys(entry.payload) is None and sealing.is_sealed(client.cat(entry.payload, items.MAX_PAYLOAD_BYTES))
-    ]
-
-
-def load_entry(
-    client: ContentSource, columns: Sequence[Column], entry: ManifestEntry, get_keys: KeyLookup
-) -> Sequence[items.Item]:
+def load_entry(client: ContentSource, columns: Sequence[Column], entry: ManifestEntry) -> Sequence[items.Item]:
     """Return the accepted items of one submission.
 
     Raises:
         MalformedManifestError: The entry is inconsistent with its payload.
         MalformedSubmissionError: The payload is invalid.
-        KeyMissingError: No key is available for a sealed item.
-        WrongKeyError: Decryption failed.
     """
-    data = client.cat(entry.payload, items.MAX_PAYLOAD_BYTES)
-    if sealing.is_sealed(data):
-        sealed = sealing.unpack(data)
-        _check_count(entry, len(sealed.boxes))
-        keys = get_keys(entry.payload)
-        if keys is None:
-            raise KeyMissingError(
-                f"submission {entry.submission} is sealed and its keys are missing",
-                remedy="get them with: hydra-node dataset pull",
-            )
-        accepted: Sequence[items.Item] = sealed.open(keys, entry.accepted)
-    else:
-        payload = items.unpack(data)
-        _check_count(entry, len(payload))
-        accepted = [payload[index] for index in entry.accepted]
+    payload = items.unpack(client.cat(entry.payload, items.MAX_PAYLOAD_BYTES))
+    if entry.accepted and entry.accepted[-1] >= len(payload):
+        raise MalformedManifestError(
+            f"submission {entry.submission} has no item {entry.accepted[-1]}", expected=f"0..{len(payload) - 1}"
+        )
+    accepted = [payload[index] for index in entry.accepted]
     items.check(columns, accepted)
     return accepted
 
@@ -206,20 +172,3 @@ def load_reference(client: ContentSource, columns: Sequence[Column], payload: Ci
     found = items.unpack(client.cat(payload, items.MAX_PAYLOAD_BYTES))
     items.check(columns, found)
     return found
-
-
-def unseal(ipfs: IpfsClient, manifest: Manifest, get_keys: KeyLookup) -> Manifest:
-    """Store the accepted items as plaintext and return a manifest that lists them. Raises KeyMissingError."""
-    entries = []
-    for entry in manifest.entries:
-        accepted = load_entry(ipfs, manifest.columns, entry, get_keys)
-        payload = ipfs.add(items.pack(accepted))
-        entries.append(msgspec.structs.replace(entry, payload=payload, accepted=tuple(range(len(accepted)))))
-    return msgspec.structs.replace(manifest, entries=tuple(entries))
-
-
-def _check_count(entry: ManifestEntry, count: int) -> None:
-    if entry.accepted and entry.accepted[-1] >= count:
-        raise MalformedManifestError(
-            f"submission {entry.submission} has no item {entry.accepted[-1]}", expected=f"0..{count - 1}"
-        )

@@ -14,14 +14,6 @@ class MalformedSubmissionError(StorageError):
     """A submission payload is invalid."""
 
 
-class KeyMissingError(StorageError):
-    """No decryption key is available for a sealed item."""
-
-
-class WrongKeyError(StorageError):
-    """An item or key envelope cannot be encrypted or decrypted with the given key."""
-
-
 class MalformedManifestError(StorageError):
     """A dataset manifest is invalid or inconsistent with its payloads."""
 

@@ -8,9 +8,8 @@ from dataclasses import replace
 from typing import Any
 
 from hydra_node.datasets import exporting, sharded
-from hydra_node.datasets.campaign_manifest import KeyLookup, locked_entries, no_keys
 from hydra_node.datasets.columns import Column, abbreviate, with_role
-from hydra_node.datasets.errors import InvalidDataError, KeyMissingError
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.lineage import NO_LICENSE
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.formats import guess_suffix
@@ -35,25 +34,9 @@ def dataset_cid(source: str | Frame) -> Cid | None:
     return Cid.parse(str(source)) if is_dataset else None
 
 
-def open_readable(ipfs: IpfsClient, cid: Cid, get_keys: KeyLookup = no_keys) -> sharded.DatasetReader:
-    """Open a dataset, or raise KeyMissingError if it is sealed. Pass no keys if its rows will be published."""
-    data = sharded.open_dataset(ipfs, cid, get_keys=get_keys)
-    if isinstance(data, sharded.CampaignDataset) and locked_entries(ipfs, data.manifest, get_keys):
-        raise KeyMissingError(
-            f"the dataset {cid} is sealed", remedy=f"make a public copy, and name that: hydra-node dataset open {cid}"
-        )
-    return data
-
-
 @contextmanager
 def scan(
-    ipfs: IpfsClient,
-    source: str | Frame,
-    options: ReadOptions,
-    report: Report,
-    get_keys: KeyLookup = no_keys,
-    *,
-    publishes: bool = False,
+    ipfs: IpfsClient, source: str | Frame, options: ReadOptions, report: Report, *, publishes: bool = False
 ) -> Iterator[Table]:
     """Like `open_table`, also for the CID of a file, a folder or a dataset. The table no longer needs `ipfs`."""
     cid = dataset_cid(source)
@@ -61,7 +44,7 @@ def scan(
         with _local_copy(ipfs, source, report) as path, open_table(path, options, report, publishes=publishes) as table:
             yield table
         return
-    data = open_readable(ipfs, cid, get_keys)
+    data = sharded.open_dataset(ipfs, cid)
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         file = folder / f"{cid}.parquet"
         exporting.export_parquet(data, file)

@@ -1,4 +1,4 @@
-"""A campaign's items. Each is one row, in an encoding that can be hashed, sealed and paid for by itself.
+"""A campaign's items. Each is one row, in an encoding that can be hashed and paid for by itself.
 
 An item holds a cell for each of the campaign's columns, in their order: a little-endian uint32 length, then the bytes
 that `cells` specifies. The length 0xFFFFFFFF stands for a missing value. A submission's payload is the dag-cbor map
@@ -23,7 +23,7 @@ MAX_PAYLOAD_BYTES = 256 * 1024 * 1024
 MAX_ITEM_BYTES = 2 * 1024 * 1024
 MAX_CLASSES = 100_000
 OVERHEAD_BYTES = 64
-"""The most that packing and sealing add to an item."""
+"""The most that packing adds to an item."""
 _LENGTH = struct.Struct("<I")
 _MISSING = 0xFFFFFFFF
 _OTHER_VALUES = 8  # of a payload: its map, key and list
@@ -147,13 +147,12 @@ def pack(items: Sequence[Item]) -> bytes:
     return dag.encode({"items": list(items)})
 
 
-def unpack(data: bytes, *, max_items: int = MAX_ITEMS, field: str = "items") -> tuple[Item, ...]:
+def unpack(data: bytes, *, max_items: int = MAX_ITEMS) -> tuple[Item, ...]:
     """Return the items of an untrusted payload. They are not checked, so that each can be rejected by itself.
 
     Args:
         data: The payload.
         max_items: The most items that it may hold.
-        field: The name of its list, which is "boxes" if it is sealed.
 
     Raises:
         MalformedSubmissionError: The payload is too large, or is not a list of byte strings.
@@ -164,11 +163,11 @@ def unpack(data: bytes, *, max_items: int = MAX_ITEMS, field: str = "items") -> 
         node = dag.decode(data, max_items + _OTHER_VALUES, allow_links=False)
     except MalformedNodeError as error:
         raise MalformedSubmissionError(f"payload: {error.what}", expected=error.expected) from error
-    if not isinstance(node, dict) or set(node) != {field}:
-        raise MalformedSubmissionError("payload: wrong fields", expected=field)
-    entries: Any = node[field]
+    if not isinstance(node, dict) or set(node) != {"items"}:
+        raise MalformedSubmissionError("payload: wrong fields", expected="items")
+    entries: Any = node["items"]
     if not isinstance(entries, list) or not all(isinstance(entry, bytes) for entry in entries):
-        raise MalformedSubmissionError(f"payload: its {field} are not a list of byte strings")
+        raise MalformedSubmissionError("payload: its items are not a list of byte strings")
     if not 1 <= len(entries) <= max_items:
-        raise MalformedSubmissionError(f"payload has {len(entries)} {field}", expected=f"1 to {max_items}")
+        raise MalformedSubmissionError(f"payload has {len(entries)} items", expected=f"1 to {max_items}")
     return tuple(entries)

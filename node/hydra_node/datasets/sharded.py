@@ -27,12 +27,10 @@ from numpy.typing import NDArray
 from hydra_node.datasets import images, items
 from hydra_node.datasets.campaign_manifest import (
     ContentSource,
-    KeyLookup,
     Manifest,
     fetch_node,
     load_entry,
     load_reference,
-    no_keys,
 )
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
@@ -157,20 +155,19 @@ def _size(value: Any) -> int:
     return len(value if isinstance(value, bytes) else str(value))
 
 
-def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys) -> DatasetReader:
+def open_dataset(ipfs: ContentSource, cid: Cid) -> DatasetReader:
     """Open a dataset created by `write` or by a campaign. Only the manifest is fetched, and nothing is pinned.
 
     Args:
         ipfs: The source of the blocks, such as an `IpfsClient`.
         cid: CID of the manifest.
-        get_keys: Key lookup for a campaign's sealed payloads.
 
     Raises:
         MalformedManifestError: `cid` is not a valid dataset.
     """
     node = fetch_node(ipfs, cid)
     if not isinstance(node, dict) or node.get("format") != _FORMAT:
-        return CampaignDataset(ipfs, cid, Manifest.from_node(node), get_keys)
+        return CampaignDataset(ipfs, cid, Manifest.from_node(node))
     try:
         manifest = msgspec.convert(node, _Manifest)
     except msgspec.ValidationError as error:
@@ -286,10 +283,9 @@ class _ParquetDataset(DatasetReader):
 class CampaignDataset(DatasetReader):
     """A campaign's accepted items and its reference. Each part is verified once and spooled to a temporary file."""
 
-    def __init__(self, content: ContentSource, cid: Cid, manifest: Manifest, get_keys: KeyLookup) -> None:
+    def __init__(self, content: ContentSource, cid: Cid, manifest: Manifest) -> None:
         self.manifest = manifest
         self._content = content
-        self._get_keys = get_keys
         counts = [len(entry.accepted) for entry in manifest.entries]
         if manifest.reference:
             counts.append(manifest.reference.count)
@@ -304,7 +300,7 @@ class CampaignDataset(DatasetReader):
     def columns(self) -> tuple[Column, ...]:
         """The columns with the categories and gaps that contributors added. Finding them reads every item.
 
-        The manifest does not list them, since it has a bounded size and must not reveal sealed or revoked data.
+        The manifest does not list them, since it has a bounded size and must not reveal revoked data.
         """
         extensible = [
             column.name
@@ -362,7 +358,7 @@ class CampaignDataset(DatasetReader):
     def _load(self, entry: int) -> Sequence[items.Item]:
         manifest = self.manifest
         if entry < len(manifest.entries):
-            return load_entry(self._content, manifest.columns, manifest.entries[entry], self._get_keys)
+            return load_entry(self._content, manifest.columns, manifest.entries[entry])
         assert manifest.reference is not None
         found = load_reference(self._content, manifest.columns, manifest.reference.payload)
         if len(found) != manifest.reference.count:

@@ -138,7 +138,7 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
 
     async def serve(ledger: PayoutBook, report: Listener) -> None:
         async with (
-            node.exclusive(chain, keys=True, is_protected=True) as (host, me),
+            node.exclusive(chain, is_protected=True) as (host, me),
             contextlib.AsyncExitStack() as stack,
         ):
             payouts = Payouts(chain, host, ledger, report)

@@ -98,7 +98,7 @@ class WalletNode:
 
     @contextlib.asynccontextmanager
     async def exclusive(
-        self, client: ChainClient, options: PeerOptions | None = None, *, keys: bool = False, is_protected: bool = False
+        self, client: ChainClient, options: PeerOptions | None = None, *, is_protected: bool = False
     ) -> AsyncIterator[tuple[Host, Registration]]:
         """Take the node over for a role that needs the wallet's peer key.
 
@@ -111,7 +111,7 @@ class WalletNode:
         """
         with self._register(Rank.EXCLUSIVE, client) as me:
             me.update(is_protected=is_protected)
-            start = partial(self.running, client, options, keys=keys, is_named=True)
+            start = partial(self.running, client, options, is_named=True)
             candidate = Candidate(self.folder, me, start)
             async with candidate.run_election():
                 assert candidate.host is not None
@@ -125,25 +125,21 @@ class WalletNode:
         client: ChainClient | None,
         options: PeerOptions | None = None,
         *,
-        keys: bool = True,
         is_named: bool = False,
         on_idle: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[Host]:
-        """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data.
+        """Run the node. With `client`, it also performs the wallet's duties.
 
         Without `options`, it relays for nobody, since it probably runs in a home. A node `is_named` if the chain
         knows it by its peer key; see `peer_key`.
         """
         from hydra_node.p2p.node.peer import PeerOptions
-        from hydra_node.protocol.campaigns.keys import KeyExchange
 
         tasks = TaskOwner()
         recovery = Recovery(self.folder, _log_event)
         async with self._peer(client, options or PeerOptions(relay_limit=0), is_named=is_named) as host:
             try:
                 if client is not None:
-                    if keys:
-                        tasks.start(recovery.run(KeyExchange(host, client).follow_revocations))
                     with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
                         account = client.address if client.sender else self.session.address
                         perform = self.session.daemon.perform_duties

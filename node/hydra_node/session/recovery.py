@@ -21,7 +21,6 @@ from hydra_node.chain.events.store import DamagedStoreError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.chain.tx.sender import AccountBusyError
 from hydra_node.chain.tx.transactions import NonceTakenError
-from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.errors import (
@@ -53,7 +52,7 @@ class Cause(Enum):
     FULL_DISK = auto()
     CHAIN = auto()
     PEERS = auto()
-    """No peer that is online has the content, or its keys."""
+    """No peer that is online has the content."""
     CONTENTION = auto()
     """A lock or a database is busy or being rebuilt, or another machine with the same wallet has taken a nonce."""
 
@@ -68,7 +67,7 @@ def cause_of(error: BaseException) -> Cause | None:
         return Cause.FULL_DISK
     if isinstance(error, _CHAIN_OUTAGES):
         return Cause.CHAIN
-    if isinstance(error, (*_MISSING_CONTENT, KeyMissingError)):
+    if isinstance(error, _MISSING_CONTENT):
         return Cause.PEERS
     is_database_busy = any(isinstance(each, sqlite3.OperationalError) for each in origins)
     if is_database_busy or isinstance(error, AccountBusyError | NonceTakenError | DamagedStoreError):

@@ -205,8 +205,8 @@ class Session:
     def node_folder(self) -> Path:
         """The data directory of the wallet's node, which holds blocks, secrets and journals."""
         folder = self.config.data_dir or self.config.home / "nodes" / self.wallet_name
-        # A link's network can mimic another's jobs. With a common directory, it could obtain the other's sealed
-        # ballots and data keys.
+        # A link's network can mimic another's jobs. With a common directory, it could obtain the other's unrevealed
+        # ballots and its private data.
         network = self.joined_network
         if network is None or folder.name == network:  # child processes are given the full path
             return folder

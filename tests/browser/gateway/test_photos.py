@@ -85,18 +85,18 @@ def from_camera(photo: bytes) -> bytes:
 
 @contextlib.asynccontextmanager
 async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator[Host]:
-    """Open a campaign for each title and reference set. The first is sealed."""
+    """Open a campaign for each title and reference set."""
     async with Host.start(world.folder / "sponsor" / "data") as host:
         await world.validator("validator", str(host.address)).wait_for("staked")
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
-        for index, (title, path) in enumerate(references.items()):
+        for title, path in references.items():
             with open_table(path, ReadOptions(), print) as table:
                 image_size = SHAPE[0] if path.is_dir() else None
                 view = RowView(infer_columns(table, image_size=image_size))
                 found = to_items(table, view.columns)
             reference = str(await sponsor.add(pack(found)))
             wants = parse_wants(WANTS[view.modality], view)
-            terms = {"license": "CC0-1.0", "consent": CONSENT, "max_items": 100, "sealed": not index}
+            terms = {"license": "CC0-1.0", "consent": CONSENT, "max_items": 100}
             terms |= {"wants": wants, "reference_counts": count_reference(view, wants, found)}
             policy = CampaignPolicy(
                 title=title, columns=view.columns, reference=reference, price_wei=TERMS.price, **terms
@@ -171,7 +171,7 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
 
 def test_a_phone_sees_examples_and_keeps_photos_that_the_gateway_loses(world: World) -> None:
     photos = deal_photos(world.folder / "photos")
-    references = dict.fromkeys(["Sealed", "Groceries"], world.folder / "photos")
+    references = dict.fromkeys(["Groceries"], world.folder / "photos")
     world.fund("sponsor", "validator", "gateway")
     client = world.client("gateway")
     with (
@@ -191,10 +191,6 @@ def test_a_phone_sees_examples_and_keeps_photos_that_the_gateway_loses(world: Wo
         check_layout(page, "first-screen")
         published = page.evaluate("fetch('/data/campaigns').then((response) => response.text())")
         assert world.chain.rpc_url not in published, "the operator's own URL may hold an API key"
-
-        choose(page, "Sealed")
-        expect(page.locator("#examples img")).to_have_count(0)
-        assert page.evaluate("fetch('/data/campaigns/1/examples').then((response) => response.json())") == []
 
         submit_photos(page, photos)
         (first_upload,) = page.evaluate("uploads")

@@ -147,7 +147,7 @@ def test_a_recording_is_heard_redone_and_sent_once_over_a_bad_link(
 
 
 def test_without_https_a_phone_picks_a_file(host: Hosted, browser: Browser, tmp_path: Path) -> None:
-    _, link = invite_to_read(host, tmp_path, "dialect", ["Good evening", "It snows today"], sealed=True)
+    _, link = invite_to_read(host, tmp_path, "dialect", ["Good evening", "It snows today"])
     page = open_page(new_phone(browser, color_scheme="dark"), link.replace("127.0.0.1", LAN_ADDRESS))
     tap(page, "Continue")
     page.get_by_text("no HTTPS").wait_for()

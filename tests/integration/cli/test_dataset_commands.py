@@ -16,15 +16,13 @@ import numpy as np
 import pytest
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
-from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import items
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.keyring import KeyRecord, KeyRing
 from tests.support.commands import PASSWORD, entry_of, node, run_in
 from tests.support.ipfs.files import import_file
 from tests.support.items import array_view, from_arrays
@@ -118,21 +116,3 @@ async def test_commands_use_the_running_local_node(tmp_path: Path, dataset: str)
         assert (await asyncio.to_thread(run_json, other, *pull))[0]["items"] == 3
     with np.load(tmp_path / "pulled.npz") as arrays:
         assert (arrays["X"] == FEATURES[[0, 2, 4]]).all()
-
-
-def test_sealed_dataset_is_opened(tmp_path: Path) -> None:
-    node_folder = tmp_path / "nodes" / "me"
-    store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))
-    keys = sealing.Keys.new()
-    sealed = sealing.seal(VIEW.columns, from_arrays(VIEW, FEATURES, np.arange(6)), keys)
-    payload = import_file(io.BytesIO(sealed), store.put)
-    entry = entry_of(payload, 1, (0, 4))
-    dataset = str(node(store, Manifest(columns=VIEW.columns, license="MIT", rule="r", entries=(entry,)).to_node()))
-
-    ring.add(KeyRecord(payload, 7, keys.only(entry.accepted)))
-    (opened,) = run_json(tmp_path, "dataset", "open", dataset, "--yes")
-    ring.forget(payload)
-    run_json(tmp_path, "dataset", "pull", opened["cid"], "--out", str(tmp_path / "open.npz"))
-    with np.load(tmp_path / "open.npz") as arrays:
-        assert (arrays["X"] == FEATURES[[0, 4]]).all()
-        assert arrays["y"].tolist() == [0, 4]

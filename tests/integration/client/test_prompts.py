@@ -58,8 +58,7 @@ async def offered_by_a_gateway(world: World, host: Host, contributor: str) -> se
         return {int(prompts.row(index)["size"]) for index in ask()}
 
 
-@pytest.mark.parametrize("sealed", [False, True], ids=["public", "sealed"])
-async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: World, *, sealed: bool) -> None:
+async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: World) -> None:
     world.fund(*PEOPLE, *VALIDATORS)
     reference = write_rows(world.folder / "reference.csv", [{"size": 1, "label": "small"}, {"size": 9, "label": "big"}])
     posted = write_rows(world.folder / "prompts.csv", [{"size": size} for size in SIZES])
@@ -75,7 +74,7 @@ async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: W
             await validator.wait_for("staked")
         sponsor, ana, ben, stranger = (client_of(world, name, host) for name in PEOPLE)
         invited = [ana.address, ben.address]
-        request = CampaignRequest(reference=reference, prompts=posted, reward=200, invite=invited, sealed=sealed)
+        request = CampaignRequest(reference=reference, prompts=posted, reward=200, invite=invited)
         campaign = await asyncio.to_thread(sponsor.create_campaign, request)
         with pytest.raises(HydraError, match="invitation only"):
             await fill_in(stranger, "refused", 4)
@@ -86,7 +85,7 @@ async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: W
 
         await asyncio.to_thread(ana.campaign(1).submit, world.folder / "first")
         assert await fill_in(ana, "second", 8) == SIZES - answered
-        assert await offered_by_a_gateway(world, host, ana.address) == (SIZES if sealed else SIZES - answered)
+        assert await offered_by_a_gateway(world, host, ana.address) == SIZES - answered
         await fill_in(ben, "all", 8)
         await asyncio.to_thread(ben.campaign(1).submit, world.folder / "all")
         await asyncio.to_thread(campaign.export, world.folder / "out")

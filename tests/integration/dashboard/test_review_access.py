@@ -26,12 +26,12 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-async def test_who_can_see_sealed_data_and_drop_it(tmp_path: Path, case: str) -> None:
+async def test_who_can_see_submissions_and_drop_it(tmp_path: Path, case: str) -> None:
     key, keystore, headers, status = CASES[case]
     sponsor = WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
-    rows = write_rows(tmp_path / "rows.jsonl", [{"text": "a sealed text"}])
+    rows = write_rows(tmp_path / "rows.jsonl", [{"text": "a private text"}])
     ledger = ReviewStore(tmp_path / "ledger")
-    ledger.add_delivery(deliver(rows, ".", sponsor=sponsor, sealed=True))
+    ledger.add_delivery(deliver(rows, ".", sponsor=sponsor))
     session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
     desk = ReviewDesk(ledger, session.wallet_names, key)
     async with Dashboard(MagicMock(), MagicMock(), MagicMock(), desk, "secret").running("127.0.0.1", 0) as port:
@@ -42,4 +42,4 @@ async def test_who_can_see_sealed_data_and_drop_it(tmp_path: Path, case: str) ->
             shown = await (await http.get("/jobs/1/review?submission=1", headers=headers)).text()
             async with http.post("/jobs/1/review", json={"action": "drop", "submission": 1}, headers=headers) as answer:
                 assert answer.status == status
-    assert ("a sealed text" in shown) == bool(ledger.decisions(1)) == (status == 200)
+    assert ("a private text" in shown) == bool(ledger.decisions(1)) == (status == 200)

@@ -86,7 +86,6 @@ def test_a_campaign_can_be_named_wherever_data_is(folder: Path) -> None:
     plan = client.plan_job(JobRequest(model="mlp", data=[folder / LOANS / "bank.csv", client.campaign(2)]))
     assert plan.train_samples + plan.validation_samples == rows
     assert client.create_dataset("campaign:2").export(folder / "copy.parquet") == rows
-    assert client.dataset("campaign:2").unseal().export(folder / "unsealed.parquet") == rows
     client.storage.keep("campaign:2")
     [outcome] = client.evaluate(1, test="campaign:2")
     assert f"{BANK_ROWS} of the {rows} test rows also occur" in outcome.warnings[0]

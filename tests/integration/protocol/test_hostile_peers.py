@@ -11,8 +11,7 @@ from typing import Any
 
 import pytest
 
-from hydra_node.datasets import sealing
-from hydra_node.datasets.errors import WrongKeyError
+import hydra_node
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError
 from hydra_node.ipfs.ipld import dag
@@ -61,16 +60,13 @@ async def test_a_nested_response_is_the_fault_of_its_sender(tmp_path: Path) -> N
         assert attacker.peer_id in exchange.banned
 
 
-def test_nested_keys_and_records_are_invalid() -> None:
-    private, _ = sealing.new_recipient()
-    with pytest.raises(WrongKeyError):
-        sealing.open_envelope(sealing._ENVELOPE.encrypt(b"\x81\xa1x" + NESTED, private.public_key(), b""), private, b"")
+def test_nested_records_are_invalid() -> None:
     with pytest.raises(InvalidDhtRecordError):
         records.decode(b"\x97" + records.encode(records.Record("key", b"", "", 0, 0, bytes(64)))[1:] + NESTED)
 
 
 def test_every_handler_of_decoding_errors_covers_nesting() -> None:
-    for path in Path(sealing.__file__).parents[1].rglob("*.py"):
+    for path in Path(hydra_node.__file__).parent.rglob("*.py"):
         if "msgspec.DecodeError" in (source := path.read_text()):
             for node in ast.walk(ast.parse(source)):
                 caught = getattr(node, "type", None) or getattr(node, "context_expr", None)

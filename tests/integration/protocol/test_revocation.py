@@ -1,4 +1,4 @@
-"""Forgetting a sealed submission destroys its keys and no others."""
+"""Forgetting a submission deletes its data and no other's."""
 
 import asyncio
 from collections.abc import Iterator
@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from tests.support.chain.committee import form_committee
 from tests.support.validator.campaigns import open_campaign
@@ -22,12 +22,12 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, block_time=0)
 
 
-async def test_other_submissions_keep_their_keys_and_data(world: World) -> None:
+async def test_other_submissions_keep_their_data(world: World) -> None:
     world.fund("sponsor", "contributor")
     client = world.client("contributor")
     secrets, events = SecretStore(world.folder / "secrets"), []
     async with Host.start(world.folder / "node") as host:
-        campaign = await open_campaign(world, host, sealed=True)
+        campaign = await open_campaign(world, host)
     form_committee(world.client("sponsor"), campaign.id)
 
     async def commit(name: str) -> dict:
@@ -42,6 +42,5 @@ async def test_other_submissions_keep_their_keys_and_data(world: World) -> None:
         return events[0]
 
     kept, forgotten = await commit("honest"), await commit("noise")
-    assert forget_submission(client, host.directory, secrets, forgotten["submission"]) == 1
-    (record,) = KeyRing(SecretStore(host.directory / KEYS_FOLDER)).all()
-    assert str(record.payload) == kept["cid"] and host.store.has(record.payload)
+    forget_submission(client, host.directory, secrets, forgotten["submission"])
+    assert [host.store.has(Cid.parse(each["cid"])) for each in (kept, forgotten)] == [True, False]

@@ -16,13 +16,11 @@ from safetensors.numpy import load_file
 from hydra_node import Config
 from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts import lifecycle
-from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import campaign_manifest
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs import rendezvous
 from hydra_node.protocol.jobs.job import pin_model
@@ -90,12 +88,12 @@ async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have
         await pin_model(job.sponsor, ipfs, 1)
 
 
-async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(world: World) -> None:
+async def test_a_campaign_completes_without_its_sponsor_and_contributors(world: World) -> None:
     world.fund("sponsor", "ann", "eve", "val")
     client = world.client("sponsor")
     async with Host.start(world.folder / "host") as host:
         await world.validator("val", str(host.address)).wait_for("staked")
-        campaign = await open_campaign(world, host, sealed=True)
+        campaign = await open_campaign(world, host)
         await campaign.sponsor.wait_for_committee(campaign.id)
 
     async def contribute(name: str, start: int) -> int:
@@ -112,14 +110,12 @@ async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(
     await asyncio.to_thread(world.client("eve").submissions.revoke, revoked)
     skip_time(client, job.notice_seconds)
     data = world.folder / "val" / "data"
-    ring = KeyRing(SecretStore(data / KEYS_FOLDER))
-    await eventually(lambda: len(ring.all()) == 1, "the destruction of the revoked keys", 60)
     async with online(world, "host") as host:
         cid = await Sponsor(host, client, quiet).build_dataset(campaign.id, Config(home=world.folder / "home"))
         (entry,) = (await asyncio.to_thread(campaign_manifest.load_manifest, host.ipfs, cid)).entries
     assert entry.submission == honest and len(entry.accepted) > 40
 
     skip_time(client, (lifecycle.RETENTION_DAYS + 1) * 86_400)
-    await eventually(lambda: not (ring.all() or BlockStore(data / "store").has(entry.payload)), "the deletion", 60)
+    await eventually(lambda: not BlockStore(data / "store").has(entry.payload), "the deletion", 60)
     async with online(world, "ann/node") as own:
         assert 0 < (await claim_everything(world.client("ann"), own.ipfs)).amounts[campaign.id] < BUDGET

@@ -1,4 +1,4 @@
-"""A sponsor buys sealed texts, reviews them in Python and on the dashboard, and invites their contributor again."""
+"""A sponsor buys texts, reviews them in Python and on the dashboard, and invites their contributor again."""
 
 import asyncio
 import random
@@ -70,7 +70,7 @@ def review_and_invite(config: Config, request: CampaignRequest) -> None:
 
     with pytest.raises(HydraError, match=r"not confirmed: .* flags nobody has reviewed"):
         cautious = Client(config, confirm=lambda _: False)
-        cautious.create_job(JobRequest(model="mlp", data=campaign.wait().unseal(), reward=1))
+        cautious.create_job(JobRequest(model="mlp", data=campaign.wait(), reward=1))
 
     review.invite(1)
     assert sponsor.create_campaign(request).number == 1
@@ -96,7 +96,7 @@ async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.
     world.fund("sponsor", "contributor", "validator")
     moderator = save_moderator(world.folder / "moderator")
     reference = write_texts(world.folder / "reference.jsonl", REFERENCE_ITEMS)
-    request = CampaignRequest(reference=reference, reward=1000, encoder="none", sealed=True, window=900)
+    request = CampaignRequest(reference=reference, reward=1000, encoder="none", window=900)
     client = world.client("contributor")
     async with Host.start(world.folder / "peer") as host, world.time_warp(contributors=1):
         await world.validator("validator", str(host.address)).wait_for("staked")

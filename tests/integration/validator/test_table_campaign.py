@@ -39,8 +39,7 @@ def write_table(path: Path, countries: list[str]) -> Path:
     return path
 
 
-@pytest.mark.parametrize("secrecy", [(), ("--sealed",)], ids=["public", "sealed"])
-async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, secrecy: tuple[str, ...]) -> None:
+async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World) -> None:
     world.fund("sponsor", "contributor", "validator-a", "validator-b")
     reference = write_table(world.folder / "reference.csv", ["Peru", "Chile", "Bolivia"] * 70)
     rows = write_table(world.folder / "rows.csv", ["Peru", "Chile", "Bolivia"] * 30 + ["Ecuador"] * 10)
@@ -63,7 +62,7 @@ async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, 
     async with Host.start(world.folder / "peer") as host, world.time_warp(contributors=1), asyncio.TaskGroup() as tasks:
         for name in ("validator-a", "validator-b"):
             await world.validator(name, str(host.address)).wait_for("staked")
-        terms = ["--reward", "1000 HYDRA", "--items", 950, "--max-items", 100, "--window", 900, *secrecy]
+        terms = ["--reward", "1000 HYDRA", "--items", 950, "--max-items", 100, "--window", 900]
         terms += ["--reference", reference, "--want", "Andes: country=Ecuador +100%", "--invite", client.address]
         creating = tasks.create_task(hydra("campaign", "create", *terms, "--wallet", "sponsor", "--yes"))
         await eventually(is_open, "the campaign to open")

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from hydra_node.datasets import campaign_manifest, images, importing, items, sealing, sharded
+from hydra_node.datasets import campaign_manifest, images, importing, items, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
@@ -24,11 +24,11 @@ def ipfs(tmp_path, monkeypatch):
     return Memory()
 
 
-def campaign_of(ipfs, source, *, sealed=False, image_size=None, **options) -> str:
+def campaign_of(ipfs, source, *, image_size=None, **options) -> str:
     with open_table(source, ReadOptions(**options), print) as table:
         view = RowView(infer_columns(table, image_size=image_size))
         found = to_items(table, view.columns)
-    payload = sealing.seal(view.columns, found, sealing.Keys.new()) if sealed else items.pack(found)
+    payload = items.pack(found)
     entries = (entry_of(ipfs.add(payload), 1, tuple(range(len(found)))),)
     manifest = campaign_manifest.Manifest(columns=view.columns, license="MIT", rule="all", entries=entries)
     return str(campaign_manifest.save(ipfs, manifest))
@@ -130,14 +130,6 @@ def test_personal_data_in_a_further_file_is_stopped_or_left_out(ipfs):
         combined(ipfs, "first.csv", "more.csv", label="pet")
     data = combined(ipfs, "first.csv", "more.csv", label="pet", personal_data="skip")
     assert data.columns[1].names == ("red", "tan", "blue")
-
-
-def test_sealed_data_is_not_published_along_the_way(ipfs):
-    sealed = campaign_of(ipfs, "first.csv", label="pet", sealed=True)
-    with pytest.raises(HydraError, match="dataset open"):
-        combined(ipfs, sealed, "second.csv")
-    with pytest.raises(HydraError, match="dataset open"):
-        importing.create(ipfs, sealed, ReadOptions(), license_name="", report=print)
 
 
 def test_a_kept_column_survives_in_rows_that_a_campaign_has_too(ipfs, capsys):

@@ -37,8 +37,13 @@ def test_a_wrong_value_is_refused_by_its_name(name: str, value: Any) -> None:
 
 
 def test_equal_values_get_one_form() -> None:
-    unusual: Any = {"items": np.int64(20), "sealed": np.True_, "new_classes": "cat", "languages": {"sw", "de", "fr"}}
-    plain: Any = {"items": 20, "sealed": True, "new_classes": ["cat"], "languages": ["de", "fr", "sw"]}
+    unusual: Any = {
+        "items": np.int64(20),
+        "invited_only": np.True_,
+        "new_classes": "cat",
+        "languages": {"sw", "de", "fr"},
+    }
+    plain: Any = {"items": 20, "invited_only": True, "new_classes": ["cat"], "languages": ["de", "fr", "sw"]}
     first = CampaignRequest(reference="a", reward=5, **unusual)
     assert repr(first) == repr(CampaignRequest(reference="a", reward="5", **plain))
 

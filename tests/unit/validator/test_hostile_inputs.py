@@ -6,8 +6,6 @@ import tracemalloc
 import pytest
 
 from hydra_node.compute import pretrained
-from hydra_node.datasets import sealing
-from hydra_node.datasets.errors import WrongKeyError
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
@@ -39,13 +37,6 @@ def test_invalid_cbor_is_not_amplified(depth: int, value: bytes) -> None:
         assert tracemalloc.get_traced_memory()[1] < 20 * SIZE
     finally:
         tracemalloc.stop()
-
-
-@pytest.mark.parametrize("keys", [{COLLIDING: b"k"}, {0: bytes(5_000_000)}], ids=["colliding", "large"])
-def test_a_key_envelope_is_bounded(keys: dict[int, bytes]) -> None:
-    private, public = sealing.new_recipient()
-    with pytest.raises(WrongKeyError):
-        sealing.open_envelope(sealing.seal_envelope(sealing.Keys(items=keys), public, b""), private, b"")
 
 
 def test_colliding_labels_of_a_model_are_rejected_before_they_are_hashed() -> None:

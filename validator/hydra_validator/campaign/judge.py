@@ -21,7 +21,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.protocol.campaigns.documents import campaign_terms
-from hydra_node.protocol.campaigns.keys import ItemAccess, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
@@ -116,7 +115,6 @@ class CampaignJudge(Judge):
             await self._watch.call(lambda: capacity.check_ceilings(self._client.ceilings))
             await asyncio.to_thread(self._check_machine, capacity)
             if not self._job.started_at:
-                await self._require_keys()
                 await self._fetch_models(campaign.policy)
                 await self._rehearse(campaign.scoring, capacity)
         except ContentNotFoundError as error:
@@ -155,7 +153,6 @@ class CampaignJudge(Judge):
             await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
 
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
-        await self._require_keys()
         payloads = (await self._load()).payloads
         reveals = self._reveals()
         await payloads.recheck()
@@ -181,7 +178,6 @@ class CampaignJudge(Judge):
         return holdings
 
     async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
-        await self._require_keys()
         result = await self._result(inputs, contested)
         score = await self._evaluate(inputs.opened, self._included(inputs))
         self._report_score(inputs.opened, score, result)
@@ -192,8 +188,6 @@ class CampaignJudge(Judge):
         return Ballot(result, int.from_bytes(digest[:8], signed=True), fault)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
-        if not await self._may_decrypt():
-            return await self._check_document(proposal.result)
         payloads = (await self._load()).payloads
         included = self._included(proposal.inputs)
         started = self._watch.now
@@ -278,7 +272,6 @@ class CampaignJudge(Judge):
                     await self._keep(Cid.parse(cid))
                 payloads = Payloads(
                     host,
-                    self.services.keys,
                     self.job_id,
                     policy,
                     stall,
@@ -325,19 +318,6 @@ class CampaignJudge(Judge):
                     f"a full campaign needs {needed / 1e6:,.0f} MB of {name}, more than this validator can spare",
                     remedy=_SMALLER,
                 )
-
-    async def _may_decrypt(self) -> bool:
-        if not (await self._load()).policy.sealed:
-            return True
-        if self._client.sender is None:
-            return False
-        if not self._job.started_at:
-            return True  # every member receives them
-        return await asyncio.to_thread(get_access, self._client, self.job_id, self._client.address) is ItemAccess.ALL
-
-    async def _require_keys(self) -> None:
-        if not await self._may_decrypt():
-            raise UnsuitableJobError("this validator has too little stake to receive the keys of sealed submissions")
 
     async def _fetch_until(self, reveals: Sequence[Reveal], deadline: int) -> bool:
         """Try to fetch submissions, and return whether every attempt ended before the chain time `deadline`."""
@@ -453,18 +433,6 @@ class CampaignJudge(Judge):
         earned = await self._earnings(contested.inputs.opened, self._included(contested.inputs))
         moved = sum(abs(paid.get(account, 0) - earned.get(account, 0)) for account in {*paid, *earned}) // 2
         return claimed.penalties != correct.penalties or 100 * moved > DOUBT_PERCENT * correct.total
-
-    async def _check_document(self, result: Result) -> Opinion:
-        """Check what needs no keys: that the report exists, and that the rewards follow from its scores."""
-        try:
-            entries = (await self._read_report(result)).submissions
-        except ContentNotFoundError:
-            return Opinion.WITHHELD
-        except (*_UNUSABLE, InvalidScoresError):
-            return Opinion.FALSE
-        expected = [(reveal.id, reveal.contributor, reveal.standing, reveal.invitation) for reveal in self._reveals()]
-        listed = [(entry.id, entry.contributor, entry.standing, entry.invitation) for entry in entries]
-        return Opinion.UNKNOWN if listed == expected else Opinion.FALSE
 
     async def _read_report(self, result: Result) -> report.ScoringReport:
         cid = Cid.parse(result.evidence_cid)

@@ -1,8 +1,8 @@
 """Fetching, validation and retention of a campaign's submissions.
 
 A validator *holds* a submission when it can judge it and can relay whatever another validator needs to reach the same
-judgment: the blocks, and the keys if it is sealed. So a malformed payload is held, and one without valid keys is not.
-Nor is one that its sandbox does not survive: that need not happen on other machines, so it is not a fault,
+judgment: the blocks. So a malformed payload is held.
+One that its sandbox does not survive is not held: that need not happen on other machines, so it is not a fault,
 and costs no bond.
 """
 
@@ -11,12 +11,10 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from hydra_node.chain.bindings.events import Revealed, Revoked
 from hydra_node.chain.events.store import EventStore
-from hydra_node.datasets import sealing
-from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
+from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
@@ -24,7 +22,6 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.invitations import invitations_used
-from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.system.sandbox.confinement import Grant
@@ -42,13 +39,10 @@ TOO_LARGE = "payload-too-large"
 ROOT_DIFFERS = "items-root-differs"
 COUNT_DIFFERS = "item-count-differs"
 TOO_MANY = "too-many-items"
-SEALED_COPY = "copy-of-a-sealed-submission"
 
 DECODING_SECONDS = 120.0  # the largest payload takes a few
 _TURN_SECONDS = 10.0
 _MAX_UNCHECKED = 3
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +55,6 @@ class Reveal:
     item_count: int
     cid: str
     invitation: InvitedPlace | None = None
-    repeats_another: bool = False  # whether another contributor has committed to the same payload before
 
     @property
     def standing(self) -> Standing:
@@ -75,17 +68,14 @@ def reveals_of(history: EventStore, job_id: int) -> list[Reveal]:
     """Return the submissions to score, in commit order. The contracts fix them before the round can open."""
     revoked = {event.submission_id for event in history.find(Revoked, job_id=job_id, deferred=False)}
     invited = invitations_used(history, job_id)
-    originals: dict[tuple[str, bytes], Revealed] = {}
     reveals = []
     for event in sorted(history.find(Revealed, job_id=job_id), key=lambda event: event.submission_id):
-        original = originals.setdefault((event.cid, event.items_root), event)
         if event.submission_id in revoked:
             continue
-        repeats_another = original.contributor != event.contributor
         used = invited.get(event.submission_id)
         place = InvitedPlace(used.invitation.lower(), used.max_items) if used else None
         payload = (event.items_root, event.item_count, event.cid)
-        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place, repeats_another))
+        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place))
     return reveals
 
 
@@ -103,7 +93,7 @@ class Payloads:
     Attributes:
         held: The submissions that this node holds.
         attempted: The submissions whose download has started.
-        withheld: The submissions whose payload or keys no peer provided in some attempt. They may have arrived since.
+        withheld: The submissions whose payload no peer provided in some attempt. They may have arrived since.
         unchecked: The submissions that have arrived but are not decoded, and how often in a row decoding crashed or was
             cut short.
     """
@@ -111,7 +101,6 @@ class Payloads:
     def __init__(
         self,
         host: Host,
-        keys: KeyExchange,
         job_id: int,
         policy: CampaignPolicy,
         stall_seconds: float,
@@ -127,7 +116,6 @@ class Payloads:
         self._grant = grant
         self._decoding = TimeSliceQueue(_TURN_SECONDS)
         self._host = host
-        self._keys = keys
         self._job_id = job_id
         self._policy = policy
         self._stall_seconds = stall_seconds
@@ -162,7 +150,7 @@ class Payloads:
         self.attempted -= lost
 
     async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> StoredSubmission:
-        """Fetch and validate a submission. Raises ContentNotFoundError, KeyMissingError or CouldNotCheckError."""
+        """Fetch and validate a submission. Raises ContentNotFoundError or CouldNotCheckError."""
         fault = self._fault_on_chain(reveal)
         if fault:
             return reveal.rejected(fault)
@@ -170,8 +158,7 @@ class Payloads:
         limit = payload_limit(self._policy.view, reveal.item_count)
         try:
             packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
-            keys = await self._obtain_keys(reveal, packed) if self._policy.sealed else None
-            found = await self._inspect(reveal, packed, keys)
+            found = await self._inspect(reveal, packed)
         except TooLargeError:
             return reveal.rejected(TOO_LARGE)
         except (InvalidCidError, MalformedNodeError, MalformedSubmissionError):
@@ -180,9 +167,7 @@ class Payloads:
             return reveal.rejected(COUNT_DIFFERS)
         if found.items_root != reveal.items_root:
             return reveal.rejected(ROOT_DIFFERS)
-        return StoredSubmission(
-            reveal.id, reveal.contributor, reveal.cid, reveal.item_count, keys, standing=reveal.standing
-        )
+        return StoredSubmission(reveal.id, reveal.contributor, reveal.cid, reveal.item_count, standing=reveal.standing)
 
     def close(self) -> None:
         """Stop announcing invalid payloads."""
@@ -193,7 +178,7 @@ class Payloads:
         blocks: list[Cid] = []
         try:
             submission = await self.load(reveal, blocks)
-        except (ContentNotFoundError, KeyMissingError):
+        except ContentNotFoundError:
             self.withheld.add(reveal)
             return
         except CouldNotCheckError:
@@ -217,38 +202,16 @@ class Payloads:
         await self._host.exchange.provide(blocks[0])
 
     def _fault_on_chain(self, reveal: Reveal) -> str:
-        policy = self._policy
-        if reveal.item_count > policy.max_items:
+        if reveal.item_count > self._policy.max_items:
             return TOO_MANY
-        # Anybody can repeat a reveal unread. A sponsor that did so under its own invitation would pay itself for the
-        # keys of unpaid items. Public payloads are left to the scorer, since two people's answers can be equal.
-        if policy.sealed and reveal.repeats_another:
-            return SEALED_COPY
         try:
-            # Key holders find a payload's submissions by the canonical spelling of its CID.
+            # Nodes find a payload's submissions by the canonical spelling of its CID.
             return "" if str(Cid.parse(reveal.cid)) == reveal.cid else MALFORMED
         except InvalidCidError:
             return MALFORMED
 
-    async def _obtain_keys(self, reveal: Reveal, packed: bytes) -> sealing.Keys:
-        cid = Cid.parse(reveal.cid)
-
-        async def verify(keys: sealing.Keys) -> bytes:
-            # Each box commits to its key, so all keys that pass this check yield the same items.
-            if keys.items or len(keys.master) != sealing.KEY_BYTES:
-                raise WrongKeyError(f"the keys for {cid} are not a master key")
-            return (await self._inspect(reveal, packed, keys)).items_root
-
-        record = await asyncio.to_thread(self._keys.ring.get, cid, self._job_id)
-        if record:
-            return record.keys
-        await self._decode(reveal, partial(sandboxed.check_boxes, packed, reveal.item_count))
-        return await self._keys.obtain(self._job_id, cid, self._stall_seconds, verify)
-
-    async def _inspect(self, reveal: Reveal, packed: bytes, keys: sealing.Keys | None) -> sandboxed.PayloadContents:
-        return await self._decode(reveal, partial(sandboxed.inspect, packed, reveal.item_count, keys))
-
-    async def _decode(self, reveal: Reveal, call: partial[T]) -> T:
+    async def _inspect(self, reveal: Reveal, packed: bytes) -> sandboxed.PayloadContents:
+        call = partial(sandboxed.inspect, packed, reveal.item_count)
         self.unchecked.setdefault(reveal, 0)  # the wait for a turn is this machine's own delay
         async with self._decoding.take():  # or each submission would start a process of its own
             failures = self.unchecked.pop(reveal, 0)

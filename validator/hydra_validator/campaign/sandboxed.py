@@ -7,13 +7,13 @@ breaks the scorer thus costs only its own contributor.
 import hashlib
 import math
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cache, partial
 from types import MappingProxyType
 from typing import Any, NamedTuple, Self
 
 from hydra_node.compute.engine.kernels import compile_kernels
-from hydra_node.datasets import items, merkle, sealing
+from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.piped import BlockService, PipedClient
@@ -98,7 +98,6 @@ class StoredSubmission(NamedTuple):
     contributor: str
     cid: str = ""
     item_count: int = 0
-    keys: sealing.Keys | None = None
     fault: str = ""
     standing: Standing = Standing.STRANGER
 
@@ -192,16 +191,11 @@ class Scoring:
             return await self.workers.run(subject, call, limits, grant)
 
 
-def check_boxes(packed: bytes, max_items: int) -> None:
-    """Raise MalformedSubmissionError unless a payload is a sealed one. It needs no keys."""
-    sealing.unpack(packed, max_items=max_items)
-
-
-def inspect(packed: bytes, max_items: int, keys: sealing.Keys | None) -> PayloadContents:
-    """Decode a payload, with `keys` if it is sealed. Raises MalformedSubmissionError or WrongKeyError."""
-    found = _unpack(packed, max_items, keys)
+def inspect(packed: bytes, max_items: int) -> PayloadContents:
+    """Decode a payload. Raises MalformedSubmissionError."""
+    found = items.unpack(packed, max_items=max_items)
     root = merkle.root([items.item_hash(item) for item in found])
-    return PayloadContents(len(found), keys.blind(root) if keys else root)
+    return PayloadContents(len(found), root)
 
 
 def count_reference(policy: CampaignPolicy) -> int:
@@ -236,12 +230,7 @@ def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, clu
     with PipedClient() as ipfs:
         submissions = [_load(ipfs, policy, each) for each in stored]
         models, reference, prompts = load_models(ipfs, policy), load_reference(ipfs, policy), load_prompts(ipfs, policy)
-        scored = _score(policy, models, reference, submissions, seed, prompts=prompts, cluster=cluster)
-    publishable = [
-        replace(entry, matrix=each.keys.blind(entry.matrix)) if each.keys else entry
-        for entry, each in zip(scored.submissions, stored, strict=True)
-    ]
-    return replace(scored, submissions=tuple(publishable))
+        return _score(policy, models, reference, submissions, seed, prompts=prompts, cluster=cluster)
 
 
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
@@ -274,15 +263,9 @@ def _load(ipfs: IpfsClient, policy: CampaignPolicy, stored: StoredSubmission) ->
     if stored.fault:
         return RevealedSubmission(stored.id, stored.contributor, (), stored.fault, stored.standing)
     packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(policy.view, stored.item_count))
-    found = _unpack(packed, stored.item_count, stored.keys)
-    return RevealedSubmission(stored.id, stored.contributor, found, standing=stored.standing)
-
-
-def _unpack(packed: bytes, max_items: int, keys: sealing.Keys | None) -> tuple[items.Item, ...]:
-    if keys is not None:
-        return sealing.unpack(packed, max_items=max_items).open(keys)
     # Scoring validates items individually, so one invalid item does not void the submission.
-    return items.unpack(packed, max_items=max_items)
+    found = items.unpack(packed, max_items=stored.item_count)
+    return RevealedSubmission(stored.id, stored.contributor, found, standing=stored.standing)
 
 
 def _score(

@@ -16,7 +16,6 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.custody import Custody
-from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
 from hydra_validator.watch import Watch
@@ -94,7 +93,6 @@ class Services:
 
     watch: Watch
     host: Host
-    keys: KeyExchange
     report: Listener
     device: str = "cpu"
     cluster: str = ""
@@ -106,7 +104,7 @@ class Services:
 
     @classmethod
     def create(cls, host: Host, client: ChainClient, report: Listener, device: str = "cpu", cluster: str = "") -> Self:
-        services = cls(Watch(client, report), host, KeyExchange(host, client), report, device, cluster)
+        services = cls(Watch(client, report), host, report, device, cluster)
         services.custody.serve(host)
         return services
 

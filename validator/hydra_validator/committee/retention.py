@@ -175,10 +175,6 @@ def _delete(services: Services, expired: Collection[int]) -> None:
     if documents := [file for name, file in named if name in kept]:
         keep_for_good(store, documents)
         tags.discard(store, kept.__contains__)
-    for record in services.keys.ring.all():
-        # If the operator has pinned the payload, as its contributor or sponsor, it needs the keys too.
-        if record.job in expired and not services.host.store.has(record.payload):
-            services.keys.ring.forget(record.payload, record.job)
 
 
 def keep_for_good(store: BlockStore, documents: Sequence[Cid]) -> None:

@@ -180,7 +180,7 @@ def _entry(entry: SubmissionScore, payload: PayloadRef, purchase: Purchase) -> _
     reasons = bytearray(REASONS.index(reason) for reason in entry.reasons)
     for place in entry.unchecked:
         reasons[place] = UNCHECKED
-    # The dataset and the keys that a sponsor receives follow from the buckets, so it gets no item that it did not buy.
+    # The dataset follows from the buckets, so it has no item that the sponsor did not buy.
     buckets = bytearray(entry.buckets)
     for place in purchase.unpaid:
         buckets[place] = 0

@@ -38,16 +38,6 @@ def pull(
 ) -> None:
     """Download, verify and pin a dataset, and save it as Parquet, .npz or a folder with a dataset card.
 
-    The keys of a sealed dataset are requested with your wallet. A public dataset requires no wallet.
-
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
     client.dataset(dataset).export(out)
-
-
-def open_(dataset: DatasetArgument, client: Client) -> None:
-    """Publish a decrypted copy of a sealed dataset. Training jobs require this. It cannot be undone.
-
-    Example: hydra-node dataset open bafyrei...
-    """
-    client.dataset(dataset).unseal()

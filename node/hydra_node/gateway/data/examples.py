@@ -33,14 +33,8 @@ Example = list[Preview]
 
 
 def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> list[Example]:
-    """Return a campaign's examples, which are fetched in the background. Until then there are none.
-
-    A sealed campaign never has any: its reference is likely to be as sensitive as the data that it collects.
-    """
-    view = policy.view
-    if policy.sealed:
-        return []
-    return cache.load(_read_and_discard, store, policy.reference, view).value or []
+    """Return a campaign's examples, which are fetched in the background. Until then there are none."""
+    return cache.load(_read_and_discard, store, policy.reference, policy.view).value or []
 
 
 def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, view: RowView) -> list[Example]:

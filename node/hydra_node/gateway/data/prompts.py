@@ -59,14 +59,13 @@ def assign(
         contributor: The contributor's address.
         count: The most prompts to return.
         link_key: The address of the key in its invitation link, if any.
-        answered: The prompts that its phone remembers as sent or skipped. In a sealed campaign nothing else counts,
-            or anybody could find out which prompts an account has answered.
+        answered: The prompts that its phone remembers as sent or skipped.
     """
     prompts = prompts_of(cache, store, policy)
     log = cache.load(_new_log, history, campaign).value
     if prompts is None or log is None:
         return None
-    reveals = [] if policy.sealed else standing_reveals(history, campaign)
+    reveals = standing_reveals(history, campaign)
     if reveals:
         version = len(history.find(Revealed, job_id=campaign))
         cache.load(_update_log, log, cache, store, policy.canonical_bytes(), version)

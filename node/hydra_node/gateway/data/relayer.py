@@ -32,7 +32,7 @@ from hydra_node.chain.rewards import NO_ROOT, RewardTree, claim
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import permits
 from hydra_node.gateway.data.budget import DAY_SECONDS, BudgetCharge, Cost, RelayRefusedError, admit
@@ -44,7 +44,6 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_place
@@ -116,7 +115,6 @@ class Relayed(Opening):
     payout: str
     subnet: str
     size: int
-    sealed: int
     created_at: int
     invitation: str
     min_unchecked: int
@@ -136,13 +134,11 @@ class Relayed(Opening):
 
 @dataclass(frozen=True, slots=True)
 class UnsignedUpload:
-    """An upload that awaits the contributor's signature of `authorization`. Its `plain_root` is never blinded."""
+    """An upload that awaits the contributor's signature of `authorization`."""
 
     submission: Relayed
     payload: bytes
-    keys: sealing.Keys | None
     authorization: dict[str, Any]
-    plain_root: bytes
 
 
 @dataclass
@@ -160,7 +156,7 @@ class Relayer:
     """Commits, reveals, serves, claims and forwards for contributors, within a budget.
 
     Args:
-        host: The node that serves the data and, for sealed campaigns, its keys.
+        host: The node that serves the data.
         client: Client with the paying wallet.
         budget: Limits on a day's fees plus unreturned bonds, on a day's gas, and on stored data.
         campaigns: The campaigns to pay for; empty for all.
@@ -183,7 +179,6 @@ class Relayer:
         self._owed = owed
         name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
         self._store = SecretStore(host.directory / "relayed" / name)
-        self._ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
         self.submissions: dict[str, Relayed] = {}
         self._policies = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
@@ -326,9 +321,7 @@ class Relayer:
                 remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
             )
         prepared = prepare_items(policy, found, "the submission")
-        keys = sealing.Keys.new() if policy.sealed else None
-        payload = prepared.encrypt(keys) if keys else prepared.payload
-        revealed = prepared.reveal_args(str(unixfs.cid_of(payload)), keys)
+        revealed = prepared.reveal_args(str(unixfs.cid_of(prepared.payload)))
         opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
         link_key = self._link_key(campaign, account, redemption)
         admission = find_admission(self._history, campaign, account, link_key, policy=policy)
@@ -340,15 +333,14 @@ class Relayer:
             account=account,
             payout=payout,
             subnet=subnet,
-            size=len(payload),
-            sealed=int(policy.sealed),
+            size=len(prepared.payload),
             created_at=self.now,
             invitation=lot.invitation,
             min_unchecked=lot.min_unchecked,
             redemption=redemption,
         )
         authorization = commit_authorization(self.client, campaign, account, lot)
-        return UnsignedUpload(self._admit(submission), payload, keys, authorization, prepared.items_root)
+        return UnsignedUpload(self._admit(submission), prepared.payload, authorization)
 
     def accept(self, draft: UnsignedUpload, signature: bytes, permit: bytes) -> None:
         """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
@@ -358,8 +350,8 @@ class Relayer:
         if new.payout and recover_typed_data_signer(self._permit_message(new.account), permit) != new.account:
             raise RelayRefusedError("the permit to forward the pay is not the contributor's")
         with self._admission:
-            # Only the account's owner may learn this, or anybody could test guesses at a sealed answer.
-            if self._was_sent(draft):
+            # Only the account's owner may learn this, or anybody could test guesses at its answers.
+            if self._was_sent(new):
                 raise RelayRefusedError("these items have already been submitted")
             new = self._admit(new)
             if self.client.submissions.nonces(new.account) != draft.authorization["message"]["nonce"]:
@@ -368,9 +360,7 @@ class Relayer:
             is_own = any(each.cid == new.cid for each in self.submissions.values())
             if not is_own and Cid.parse(new.cid) in self._host.store.pins():
                 raise RelayRefusedError("these items are already published")
-            cid = self._host.ipfs.add(draft.payload)
-            if draft.keys:
-                self._ring.add(KeyRecord(cid, new.campaign, draft.keys, new.items_root))
+            self._host.ipfs.add(draft.payload)
             self._store.put(new.id, asdict(new))
             self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
 
@@ -418,17 +408,10 @@ class Relayer:
         assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
         return permits.permit_message(self.permit_domain, owner, self.client.address)
 
-    def _was_sent(self, draft: UnsignedUpload) -> bool:
+    def _was_sent(self, new: Relayed) -> bool:
         """Return whether the same account has submitted these items before. Other people may give the same answers."""
-        new = draft.submission
-        for each in self.submissions.values():
-            if (each.campaign, each.account) != (new.campaign, new.account) or self._stage(each) in _LOST:
-                continue
-            record = self._ring.get(Cid.parse(each.cid), each.campaign)
-            root = record.keys.blind(draft.plain_root) if record else draft.plain_root
-            if root == each.items_root:
-                return True
-        return False
+        standing = (each for each in self.submissions.values() if self._stage(each) not in _LOST)
+        return any((each.campaign, each.account, each.cid) == (new.campaign, new.account, new.cid) for each in standing)
 
     def _admit(self, new: Relayed) -> Relayed:
         """Return the submission with its costs, or raise RelayRefusedError."""
@@ -599,8 +582,8 @@ class Relayer:
                 self._progress[each.id].error = str(error)
 
     def _publish(self, each: Relayed) -> None:
-        if not each.sealed:  # not before the reveal, when others could still commit to a copy
-            self._host.store.mark_public(Cid.parse(each.cid))
+        # Not before the reveal, when others could still commit to a copy.
+        self._host.store.mark_public(Cid.parse(each.cid))
         self._progress[each.id].published = True
 
     def _pay(self, each: Relayed, tree: RewardTree | None) -> None:
@@ -625,11 +608,10 @@ class Relayer:
             actions.require_moved(token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}"))
 
     def _erase(self, each: Relayed) -> None:
-        """Delete a submission's data and keys, unless another one needs them."""
+        """Delete a submission's data, unless another submission has the same."""
         with self._admission:
             sharing = [other for other in self.submissions.values() if other.cid == each.cid and other.id != each.id]
             if all(self._stage(other) in _LOST for other in sharing):
-                self._ring.forget(Cid.parse(each.cid), each.campaign)
                 self._host.store.discard(Cid.parse(each.cid))
             self._progress[each.id].erased = True
 

@@ -126,7 +126,6 @@ class DataApi:
             "languages": policy.languages,
             "license": policy.license,
             "consent": policy.consent,
-            "sealed": policy.sealed,
             "number": number,
             "modality": policy.view.modality,
             "columns": [uploads.describe_column(policy, column) for column in policy.columns],

@@ -69,7 +69,7 @@ def describe_column(policy: CampaignPolicy, column: Column) -> dict[str, Any]:
 
 
 def max_items(policy: CampaignPolicy) -> int:
-    """Return the most items in an upload. Each counts at its largest, since prompts and sealing can make it so."""
+    """Return the most items in an upload. Each counts at its largest, since prompts can make it so."""
     return min(policy.max_items, MAX_UPLOAD_BYTES // (HEADER.size + policy.view.item_bytes))
 
 

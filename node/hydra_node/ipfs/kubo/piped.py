@@ -35,7 +35,7 @@ class BlockService:
     """Serves blocks from the parent process to the sandboxes of one job.
 
     A child may read only what `allow` has named, and what that links to. The store asks peers for any block that it
-    lacks, so a child that could choose a CID could send them a message in it, such as a piece of sealed data.
+    lacks, so a child that could choose a CID could send them a message in it, such as a piece of a private file.
 
     Args:
         ipfs: The parent's client.

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from hydra_node.chain.bindings.events import Committed, Invited, Revealed, Revoked
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -76,7 +76,7 @@ def most_needed(total: int, answers: Iterable[Answers], contributor: str, start:
 def starting_point(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> float:
     """Return a number from 0 to 1 that keeps apart people who cannot see each other's answers.
 
-    They may start at the same moment, or the campaign may be sealed. Invitations are evenly spaced, and a stranger's
+    They may start at the same moment. Invitations are evenly spaced, and a stranger's
     point follows from its address. `link_key` is the address of the key in the contributor's link, if any.
     """
     ranks = history.fold(_RANKS, job_id=campaign)
@@ -107,15 +107,10 @@ def standing_reveals(history: EventStore, campaign: int) -> list[Revealed]:
     return sorted(reveals, key=lambda each: each.submission_id not in invited)
 
 
-def download_answers(
-    ipfs: IpfsClient, prompts: Prompts, reveal: Revealed, keys: sealing.Keys | None = None
-) -> frozenset[int]:
-    """Return the prompts that a submission answers, given its `keys` if it is sealed. Blocking; raises HydraError."""
+def download_answers(ipfs: IpfsClient, prompts: Prompts, reveal: Revealed) -> frozenset[int]:
+    """Return the prompts that a submission answers. Blocking; raises HydraError."""
     packed = ipfs.cat(Cid.parse(reveal.cid), payload_limit(prompts.view, reveal.item_count), timeout=FETCH_TIMEOUT)
-    if keys is None:
-        found = items.unpack(packed, max_items=reveal.item_count)
-    else:
-        found = sealing.unpack(packed, max_items=reveal.item_count).open(keys)
+    found = items.unpack(packed, max_items=reveal.item_count)
     indices = (prompts.find(item) for item in found if prompts.view.is_well_formed(item))
     return frozenset(index for index in indices if index is not None)
 

@@ -1,6 +1,6 @@
 """How a contributor learns that it may go offline (protocol `custody/1`).
 
-A request is a submission's ID, and the response says whether the validator holds its data and keys. Members have
+A request is a submission's ID, and the response says whether the validator holds its data. Members have
 bound their peer keys on chain, so the connection authenticates the answer. A vote leaves a submission out only if a
 quorum lacks it, which cannot happen while another quorum holds it.
 """

@@ -4,7 +4,6 @@ from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
 from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.events.store import EventStore
-from hydra_node.datasets import items
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy, InvalidPolicyError
@@ -39,8 +38,6 @@ def download_policy(
         )
     # The chain's terms prevail, or a policy could advertise a price that validators do not pay.
     max_items = min(policy.max_items, terms.max_items)
-    if policy.sealed:  # every box has the size of the largest item
-        max_items = min(max_items, items.MAX_PAYLOAD_BYTES // (policy.view.item_bytes + items.OVERHEAD_BYTES))
     return policy.replace(max_items=max_items, price_wei=terms.price)
 
 

@@ -104,7 +104,6 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     models: dict[Literal["encoder", "language"], PinnedModel] = msgspec.field(default_factory=dict)  # by role
     # Reference items per class and then per wanted group, for display only.
     reference_counts: tuple[Annotated[int, Meta(ge=0, le=items.MAX_ITEMS)], ...] = ()
-    sealed: bool = False  # encrypt items; the committee can decrypt all, the sponsor only accepted ones
 
     @property
     def view(self) -> RowView:

@@ -25,7 +25,6 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.schedule import has_closed
 from hydra_node.roles.contributor.admission import find_admission
-from hydra_node.roles.participant.datasets import key_ring
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.invitation_links import key_of
 from hydra_node.session.node import WalletNode
@@ -56,7 +55,7 @@ def save_prompts(session: Session, campaign: int, folder: Path, count: int, invi
             if policy.prompts is None:
                 raise HydraError(f"campaign {campaign} has no prompts", remedy="send your own data with: data submit")
             prompts = await asyncio.to_thread(download_prompts, host.ipfs, policy)
-            answers = await asyncio.to_thread(_answers, session, host.ipfs, campaign, prompts, only_own=policy.sealed)
+            answers = await asyncio.to_thread(_answers, session, host.ipfs, campaign, prompts, only_own=False)
             return policy, prompts, answers
 
     policy, prompts, answers = session.run(fetch)
@@ -99,12 +98,11 @@ def warn_of_second_answers(
 
 
 def _answers(session: Session, ipfs: IpfsClient, campaign: int, prompts: Prompts, *, only_own: bool) -> list[Answers]:
-    """Read the campaign's submissions. In a sealed one, a contributor has the keys of only its own."""
+    """Read the campaign's submissions."""
     client = session.signer
-    keys = {str(record.payload): record.keys for record in key_ring(session).all()}
 
     def download(reveal: Revealed) -> frozenset[int]:
-        return download_answers(ipfs, prompts, reveal, keys.get(reveal.cid))
+        return download_answers(ipfs, prompts, reveal)
 
     log = AnswerLog(client.history, campaign)
     unavailable = log.read(download, client.address if only_own else "")

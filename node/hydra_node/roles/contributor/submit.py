@@ -1,7 +1,7 @@
 """The contributor's path: commit, reveal, provide the data until validators hold it, and claim the reward.
 
 Every step follows from the chain and from the `Opening`, so rerunning an interrupted submission resumes it. The salt
-and the keys derive from the wallet and the data, so that also works on another machine.
+derives from the wallet and the data, so that also works on another machine.
 
 A copy belongs to the earliest commitment, so a contributor first posts only a salted hash. It reveals the data's CID
 once that commitment is final, when no copy can get ahead of it.
@@ -27,8 +27,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import items, merkle, sealing
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets import items, merkle
 from hydra_node.errors import HydraError
 from hydra_node.events import (
     BondSettled,
@@ -51,8 +50,6 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.campaigns.custody import wait_until_held
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
-from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.queue import expire_overdue, has_place, reveal_deadline
 from hydra_node.protocol.campaigns.scores import InvalidScoresError
@@ -73,7 +70,7 @@ RevealArgs = tuple[bytes, int, str]
 
 @dataclass(frozen=True, slots=True)
 class PreparedSubmission:
-    """A packed payload, not yet encrypted even if the campaign is `sealed`, and the values to reveal for it.
+    """A packed payload, and the values to reveal for it.
 
     `admission` has the conditions that the contributor has agreed to. Without it, those at the commitment apply.
     With `only_resume`, the contributor has agreed to no new commitment at all.
@@ -82,19 +79,12 @@ class PreparedSubmission:
     payload: bytes
     items_root: bytes
     item_count: int
-    columns: tuple[Column, ...] = ()
-    sealed: bool = False
     admission: Admission | None = None
     only_resume: bool = False
 
-    def reveal_args(self, cid: str, keys: sealing.Keys | None = None) -> RevealArgs:
-        """Return what is revealed on chain for the payload at `cid`, given its `keys` if it is sealed."""
-        root = keys.blind(self.items_root) if keys else self.items_root
-        return (root, self.item_count, cid)
-
-    def encrypt(self, keys: sealing.Keys) -> bytes:
-        """Return the payload for a sealed campaign. The same keys give the same bytes."""
-        return sealing.seal(self.columns, items.unpack(self.payload), keys)
+    def reveal_args(self, cid: str) -> RevealArgs:
+        """Return what is revealed on chain for the payload at `cid`."""
+        return (self.items_root, self.item_count, cid)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,13 +109,7 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str
         raise HydraError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
     items.check(policy.columns, found)
     hashes = [items.item_hash(item) for item in found]
-    return PreparedSubmission(
-        payload=items.pack(found),
-        items_root=merkle.root(hashes),
-        item_count=len(found),
-        columns=policy.columns,
-        sealed=policy.sealed,
-    )
+    return PreparedSubmission(payload=items.pack(found), items_root=merkle.root(hashes), item_count=len(found))
 
 
 def new_opening(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes) -> Opening:
@@ -162,7 +146,7 @@ class Submitter:
     """Submits data to one campaign.
 
     Args:
-        host: Running node that provides the data, and the keys of sealed data, to validators.
+        host: Running node that provides the data to validators.
         client: Chain client with the wallet that pays.
         secrets: Durable store for the openings of commitments.
         campaign: Campaign ID.
@@ -176,7 +160,6 @@ class Submitter:
         self._campaign = campaign
         self._report = report
         self._find = client.history.find
-        self._keys: KeyExchange | None = None
         self._served: dict[Cid, bytes] = {}
 
     async def contribute(self, prepared: PreparedSubmission, *, wait: bool = True) -> int:
@@ -184,7 +167,7 @@ class Submitter:
 
         Args:
             prepared: The result of `prepare_items`.
-            wait: If False, return once a quorum of validators holds the data and its keys.
+            wait: If False, return once a quorum of validators holds the data.
 
         Raises:
             JobEndedError: No committee accepted the campaign.
@@ -217,24 +200,21 @@ class Submitter:
     async def _stake(self, prepared: PreparedSubmission) -> tuple[int, Opening]:
         await wait_for_committee(self._client, self._campaign, self._report)
         # Everything that the reveal needs is on disk before the bond is at stake.
-        payload, keys, opening = await asyncio.to_thread(self._derive, prepared)
+        opening = await asyncio.to_thread(self._derive, prepared)
         if prepared.only_resume and self._commit_event(opening) is None:
             raise NotRevealedError(
                 "the submission has just lost its place", remedy="submit the data again, to see the current terms"
             )
-        if keys is not None:
-            self._keys = self._keys or KeyExchange(self._host, self._client)  # which serves them
-            record = KeyRecord(Cid.parse(opening.cid), self._campaign, keys, opening.items_root)
-            await asyncio.to_thread(self._keys.ring.add, record)
-        cid = await asyncio.to_thread(self._host.ipfs.add, payload)
-        self._served[cid] = payload
+        cid = await asyncio.to_thread(self._host.ipfs.add, prepared.payload)
+        self._served[cid] = prepared.payload
         await asyncio.to_thread(self._secrets.put, self._name(opening), asdict(opening))
         return await self._commit(opening, prepared.admission), opening
 
     async def _deliver(self, submission: int, opening: Opening) -> int:
         if not self._is_revealed(submission):
             submission = await self._reveal(submission, opening)
-        await asyncio.to_thread(publish_unless_sealed, self._host, self._campaign, Cid.parse(opening.cid))
+        # Not before the reveal, when others could still commit to a copy.
+        await asyncio.to_thread(self._host.store.mark_public, Cid.parse(opening.cid))
         return submission
 
     async def _collect(self, submission: int) -> Scored:
@@ -254,7 +234,7 @@ class Submitter:
 
     async def is_committed(self, prepared: PreparedSubmission) -> bool:
         """Return whether `prepared` is already committed, in which case `contribute` resumes without a second bond."""
-        _, _, opening = await asyncio.to_thread(self._derive, prepared)
+        opening = await asyncio.to_thread(self._derive, prepared)
         return self._commit_event(opening) is not None
 
     async def outcome(self, submission: int) -> Scored:
@@ -268,27 +248,21 @@ class Submitter:
 
     # Commit and reveal
 
-    def _derive(self, prepared: PreparedSubmission) -> tuple[bytes, sealing.Keys | None, Opening]:
-        """Return a submission's payload, its keys if it is sealed, and its opening. Blocking."""
+    def _derive(self, prepared: PreparedSubmission) -> Opening:
+        """Return the opening of a submission. Blocking."""
         client = self._client
         client.history.refresh()
-        # Once the keys of a revoked submission are destroyed, even the wallet must not restore them without the data.
         content = hashlib.sha256(prepared.payload).hexdigest()
+        revealed = prepared.reveal_args(str(unixfs.cid_of(prepared.payload)))
         earlier_attempts = 0
         while True:
             attempt = f"{self._campaign}/{content}/{earlier_attempts}"
-            keys = sealing.Keys(master=client.derive_secret(f"data-key/{attempt}")) if prepared.sealed else None
-            payload = prepared.encrypt(keys) if keys else prepared.payload
-            revealed = prepared.reveal_args(str(unixfs.cid_of(payload)), keys)
             salt = client.derive_secret(f"submission-salt/{attempt}")
             opening = new_opening(client, self._campaign, client.address, revealed, salt)
             committed = self._commit_event(opening)
-            if committed is None:
-                return payload, keys, opening
-            # A lost place is not restored and revoked keys are never used again, so the items then start afresh.
-            is_revoked = self._find(events.Revoked, submission_id=committed.submission_id)
-            if has_place(client.history, committed) and not (keys and is_revoked):
-                return payload, keys, opening
+            # A lost place is not restored, so the items then start afresh.
+            if committed is None or has_place(client.history, committed):
+                return opening
             earlier_attempts += 1
 
     def _name(self, opening: Opening) -> str:
@@ -465,12 +439,6 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
         await asyncio.sleep(REPAIR_INTERVAL)
 
 
-def publish_unless_sealed(host: Host, campaign: int, payload: Cid) -> None:
-    """Let a Kubo daemon serve a payload. Only after its reveal, because others could commit to a copy until then."""
-    if not KeyRing(SecretStore(host.directory / KEYS_FOLDER)).get(payload, campaign):
-        host.store.mark_public(payload)
-
-
 def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
     """Reveal the final commitments that this account paid for, `after` this fraction of their time. Blocking."""
     secrets = SecretStore(host.directory / "secrets")
@@ -489,11 +457,11 @@ def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0)
         if opening.commitment in due:
             opening.reveal(client, due[opening.commitment])
             history.refresh()  # or the next call would try again
-            publish_unless_sealed(host, campaign, Cid.parse(opening.cid))
+            host.store.mark_public(Cid.parse(opening.cid))
 
 
-def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> int:
-    """Revoke a submission, delete its keys and blocks from `folder`, and return the number of keys destroyed.
+def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> None:
+    """Revoke a submission, and delete its blocks from `folder`.
 
     `secrets` is the submitter's store. Idempotent, and safe while the node runs. Raises HydraError or RevertedError.
     """
@@ -507,16 +475,12 @@ def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, s
     job = commits[0].job_id
     if client.submissions.submission(submission).state in (SubmissionState.COMMITTED, SubmissionState.REVEALED):
         client.submissions.revoke(submission)
-    ring = KeyRing(SecretStore(folder / KEYS_FOLDER))
     payloads = [Cid.parse(event.cid) for event in history.find(events.Revealed, submission_id=submission)]
     if not payloads:  # the CID was never revealed, so only the stored opening has it
         openings = _stored_openings(secrets, f"job-{job}-")
         payloads = [Cid.parse(each.cid) for each in openings if each.commitment == commits[0].commitment]
-    # Destroy the keys first: if removing the blocks fails, only ciphertext remains.
-    destroyed = sum(ring.forget(payload, job) for payload in payloads)
     for payload in payloads:
         BlockStore(folder / "store").discard(payload)
-    return destroyed
 
 
 def _stored_openings(secrets: SecretStore, prefix: str) -> list[Opening]:

@@ -167,9 +167,8 @@ def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items:
         )
     require_tokens(client, bond + fee)
     most = client.currency.format(max_submission_fee(client, campaign, items, invited=invited), "up")
-    sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
     return (
-        f"Submit {pluralize(items, 'item')}{sealed} under {policy.license} to '{policy.title}', "
+        f"Submit {pluralize(items, 'item')} under {policy.license} to '{policy.title}', "
         f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
         f"(up to {most} if others commit first)? You agree: {policy.consent}"
     )
@@ -199,15 +198,11 @@ async def resume(session: Session, report: Listener, campaign: int, number: int)
 
 
 def revoke(session: Session, number: int) -> None:
-    """Revoke a submission and delete its keys, once the user has agreed. See `Submission.cancel`."""
+    """Revoke a submission, once the user has agreed. See `Submission.cancel`."""
     client, node = session.signer, WalletNode(session)
-    session.confirm(
-        f"Revoke submission {number} and delete its keys for good? Until the campaign closes, this costs the bond."
-    )
-    count = forget_submission(client, node.folder, node.secrets(), number)
+    session.confirm(f"Revoke submission {number} for good? Until the campaign closes, this costs the bond.")
+    forget_submission(client, node.folder, node.secrets(), number)
     text = f"submission {number} revoked; later jobs and exports leave it out, but earlier ones and copies keep it"
-    if count:
-        text += f"; local keys deleted: {count}"
     session.report(Notice(text, Topic.FORGOTTEN, submission=number))
 
 

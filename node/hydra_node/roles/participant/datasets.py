@@ -11,20 +11,17 @@ from typing import TypeVar
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import exporting, importing
-from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, load_manifest, locked_entries, save, unseal
+from hydra_node.datasets.campaign_manifest import ManifestEntry
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table, open_table
-from hydra_node.datasets.sharded import CampaignDataset, open_dataset
+from hydra_node.datasets.sharded import open_dataset
 from hydra_node.events import Busy, DatasetStored, Listener, Topic
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
-from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.scores import ScoredSubmission
 from hydra_node.roles.participant.withdrawals import (
     CurrentDataset,
@@ -36,13 +33,6 @@ from hydra_node.system.terminal import pluralize
 
 T = TypeVar("T")
 PULL_TIMEOUT = 3600.0
-KEY_TIMEOUT = 30.0
-"""Timeout for fetching the keys of one submission."""
-
-
-def key_ring(session: Session) -> KeyRing:
-    """Return the keys of the sealed data that the wallet's node may read."""
-    return KeyRing(SecretStore(WalletNode(session).folder / KEYS_FOLDER))
 
 
 def reachable_chain(session: Session) -> ChainClient | None:
@@ -75,7 +65,7 @@ def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
 
 @contextmanager
 def scan(session: Session, source: str | Frame, columns: ReadOptions, *, publishes: bool) -> Iterator[Table]:
-    """Like `open_table`, also for the CID of a file, a folder or a public dataset."""
+    """Like `open_table`, also for the CID of a file, a folder or a dataset."""
     with ExitStack() as stack:
         if importing.file_cid(source) or importing.dataset_cid(source):
             yield with_peers(
@@ -110,29 +100,18 @@ def export(session: Session, dataset: str, path: Path) -> int:
         raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .npz")
     write_file = exporting.export_npz if path.suffix.lower() == ".npz" else exporting.export_parquet
     cid = Cid.parse(dataset)
-    get_keys = key_ring(session).get_keys
     if not path.suffix:
         path.mkdir(exist_ok=True)
 
-    def download(ipfs: IpfsClient) -> Manifest | None:
-        """Pin the dataset, and return its manifest if keys are missing."""
+    def write(ipfs: IpfsClient) -> tuple[int, str]:
         data = open_dataset(ipfs, cid)
         session.report(Busy("waiting for the download"))
         ipfs.pin(cid, timeout=PULL_TIMEOUT)
-        if isinstance(data, CampaignDataset) and locked_entries(ipfs, data.manifest, get_keys):
-            return data.manifest
-        return None
-
-    def write(ipfs: IpfsClient) -> tuple[int, str]:
-        data = open_dataset(ipfs, cid, get_keys=get_keys)
         write_file(data, temporary)
         return len(data), "" if path.suffix else exporting.describe(data)
 
     with atomic_create(path if path.suffix else path / exporting.DATA_FILE) as temporary:
         cid = Cid.parse(current_dataset(session, cid).cid)
-        locked = with_peers(session, download)
-        if locked:
-            _request_keys(session, locked)
         count, card = with_peers(session, write)
     if card:
         with atomic_create(path / "README.md") as temporary:
@@ -140,31 +119,6 @@ def export(session: Session, dataset: str, path: Path) -> int:
     text = f"{pluralize(count, 'item')} written to {path}"
     session.report(DatasetStored(text, Topic.DATASET_EXPORTED, str(cid), count))
     return count
-
-
-def publish_decrypted(session: Session, dataset: str) -> str:
-    """Store a decrypted copy of a sealed dataset once the user has agreed, and return the CID of the copy."""
-    dataset = current_dataset(session, Cid.parse(dataset)).cid
-    session.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")
-
-    def decrypt(ipfs: IpfsClient) -> str:
-        public = unseal(ipfs, load_manifest(ipfs, Cid.parse(dataset)), key_ring(session).get_keys)
-        cid = str(save(ipfs, public))
-        text = f"dataset {cid}: {pluralize(len(public), 'item')}"
-        session.report(DatasetStored(text, Topic.DATASET_UNSEALED, cid, len(public)))
-        return cid
-
-    return with_peers(session, decrypt)
-
-
-def _request_keys(session: Session, manifest: Manifest) -> None:
-    client = session.signer
-
-    async def request(_report: Listener) -> None:
-        async with WalletNode(session).guest(client) as host:
-            await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
-
-    session.run(request)
 
 
 def manifest_entry(submission: ScoredSubmission, event: Revealed) -> ManifestEntry:

@@ -28,7 +28,7 @@ CONNECT_SECONDS = 6.0
 WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is funded by a transaction
 TRUST = """\
 The host controls this network completely, and its tokens are only credits, whatever their name. The host can:
-- read all data and models on it, also sealed data, and see your name, your IP address and when you are online
+- read all data and models on it, and see your name, your IP address and when you are online
 - change any balance or result, and remove you
 - send this computer jobs, which run in a sandbox, if you volunteer it
 It cannot touch what your wallet holds elsewhere. Other members can read the data of jobs, and see your IP address."""

@@ -61,7 +61,7 @@ def find_withdrawn(client: ChainClient, lineage: Lineage, report: Listener) -> s
 
 
 def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, report: Listener) -> CurrentDataset:
-    """Store a copy of a dataset without its withdrawn rows, if it has any. Sealed data needs no keys for this.
+    """Store a copy of a dataset without its withdrawn rows, if it has any.
 
     Args:
         ipfs: Provides the dataset, and pins the copy.

@@ -55,7 +55,7 @@ def _confine(parent_id: int, call_filter: str) -> None:
     if sys.platform == "linux":
         import resource
 
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold sealed data
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold private data
     if call_filter != "none":
         seccomp.restrict(drivers=call_filter == "opencl")
 

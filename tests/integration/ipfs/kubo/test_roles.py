@@ -25,14 +25,13 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
-@pytest.mark.parametrize("sealed", [False, True], ids=["open", "sealed"])
-async def test_campaign_publishes_only_unsealed_data(world: World, sealed: bool) -> None:
+async def test_campaign_publishes_data_only_after_its_reveal(world: World) -> None:
     world.fund("sponsor", "honest", "validator")
     with Kubo(world.folder / "kubo") as kubo:
         async with Host.start(world.folder / "node", ipfs_api=kubo.api) as host, world.time_warp(contributors=1):
             peers = [str(host.address)]
-            await world.validator("validator", peers[0], *(("--ipfs-api", kubo.api) * sealed)).wait_for("staked")
-            campaign = await open_campaign(world, host, sealed=sealed)
+            await world.validator("validator", peers[0]).wait_for("staked")
+            campaign = await open_campaign(world, host)
             async with Host.start(world.folder / "honest" / "node", bootstrap=peers, ipfs_api=kubo.api) as own:
                 public_at: dict[str, bool] = {}
 
@@ -46,7 +45,7 @@ async def test_campaign_publishes_only_unsealed_data(world: World, sealed: bool)
                 assert (await submitter.outcome(submission)).accepted >= 100
             dataset = await campaign.sponsor.build_dataset(campaign.id, Config(home=world.folder / "home"))
         held = {Cid.parse(text).digest for text in kubo.run("refs", "local").split()}
-    assert [cid.digest in held for cid in (payload, dataset)] == [not sealed] * 2
+    assert {payload.digest, dataset.digest} <= held
 
 
 async def test_added_csv_is_trained_on_and_the_model_fetched_with_ipfs_get(tmp_path: Path) -> None:

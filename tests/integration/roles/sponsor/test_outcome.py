@@ -7,7 +7,6 @@ import pytest
 
 from harness.planning import store_program
 from harness.single_process import evaluate, train_single
-from hydra_node import Client, Config
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
@@ -72,9 +71,8 @@ def train(ipfs, model, source, job=1, steps=60, *, keep=(), license_name="none")
 def check(ipfs, data, test, *group_by) -> list[str]:
     """Return the warnings that precede the payment."""
     events = []
-    session = Client(Config(home=Path("home"))).session
     holdout = Holdout(test, group_by, ReadOptions())
-    evaluation.check(session, ipfs, holdout, dataset=store(ipfs, data), sources=[data], report=events.append)
+    evaluation.check(ipfs, holdout, dataset=store(ipfs, data), sources=[data], report=events.append)
     return [each.message for each in events if isinstance(each, Notice)]
 
 

@@ -8,7 +8,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from multiformats import multibase, multicodec, varint
 
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld import dag, unixfs
@@ -89,13 +89,12 @@ def test_unixfs_nodes(block):
         assert all(isinstance(link.name, str) for link in unixfs.list_directory(cid, block))
 
 
-@given(st.binary() | mutations(items.pack(ITEMS), sealing.seal(VIEW.columns, ITEMS, sealing.Keys(bytes(32)))))
+@given(st.binary() | mutations(items.pack(ITEMS)))
 def test_payloads(data):
     with contextlib.suppress(MalformedNodeError):
         dag.decode(data)
-    for unpack in (items.unpack, sealing.unpack):
-        with contextlib.suppress(MalformedSubmissionError):
-            unpack(data)
+    with contextlib.suppress(MalformedSubmissionError):
+        items.unpack(data)
 
 
 def test_running_out_of_memory_does_not_make_a_node_malformed(monkeypatch):
@@ -121,7 +120,6 @@ def test_links_are_counted_before_they_are_decoded():
         unixfs.decode_dag_pb(pb_node(b"") * 8193)
 
 
-@pytest.mark.parametrize("unpack", [items.unpack, sealing.unpack])
-def test_a_payload_is_rejected_at_its_first_link(unpack):
+def test_a_payload_is_rejected_at_its_first_link():
     with pytest.raises(MalformedSubmissionError, match="contains a link"):
-        unpack(b"\x82" + cbor_link(bytes(LEAF)) + b"truncated")
+        items.unpack(b"\x82" + cbor_link(bytes(LEAF)) + b"truncated")

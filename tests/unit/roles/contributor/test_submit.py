@@ -1,4 +1,4 @@
-"""Rerunning a submission resumes it on any machine, but only in the same deployment and until it is revoked."""
+"""Rerunning a submission resumes it on any machine, but only in the same deployment."""
 
 import asyncio
 from dataclasses import replace
@@ -8,7 +8,7 @@ from unittest.mock import ANY, AsyncMock, MagicMock
 
 import pytest
 
-from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
+from hydra_node.chain.bindings.events import Committed, Revealed
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
@@ -23,7 +23,7 @@ from tests.support.events import FakeHistory, fast_poller
 
 WALLET = Wallet.create()
 PAYLOAD = items.pack([b"a"])
-SEALED = PreparedSubmission(PAYLOAD, bytes(32), 1, sealed=True)
+PREPARED = PreparedSubmission(PAYLOAD, bytes(32), 1)
 
 
 def client_of(wallet: Wallet = WALLET, chain: int = 1, registry: str = "11") -> MagicMock:
@@ -40,33 +40,28 @@ def submitter_in(folder: Path, client: MagicMock) -> Submitter:
     return Submitter(MagicMock(directory=folder), client, SecretStore(folder / "secrets"), 1, print)
 
 
-async def test_another_machine_resumes_a_submission_unless_it_was_revoked(tmp_path: Path) -> None:
+async def test_another_machine_resumes_a_submission(tmp_path: Path) -> None:
     client = client_of()
-    first = submitter_in(tmp_path / "old", client)._derive(SEALED)
-    commitment = first[2].commitment
+    first = submitter_in(tmp_path / "old", client)._derive(PREPARED)
+    commitment = first.commitment
     client.history.emit(Committed, job_id=1, submission_id=5, contributor=client.address, commitment=commitment)
     client.history.emit(Revealed, job_id=1, submission_id=5)
     restored = submitter_in(tmp_path / "new", client)
-    assert await restored.is_committed(SEALED)
-    assert restored._derive(SEALED) == first
-
-    client.history.emit(Revoked, job_id=1, submission_id=5)
-    assert not await restored.is_committed(SEALED)
-    assert restored._derive(SEALED)[1] != first[1], "destroyed keys came back"
+    assert await restored.is_committed(PREPARED)
+    assert restored._derive(PREPARED) == first
 
 
-def test_no_other_wallet_network_or_data_shares_a_salt_or_a_key(tmp_path: Path) -> None:
+def test_no_other_wallet_network_or_data_shares_a_salt(tmp_path: Path) -> None:
     other_data = items.pack([b"b"])
     cases = [
-        (client_of(), SEALED),
-        (client_of(Wallet.create()), SEALED),
-        (client_of(chain=2), SEALED),
-        (client_of(registry="22"), SEALED),
-        (client_of(), replace(SEALED, payload=other_data)),
+        (client_of(), PREPARED),
+        (client_of(Wallet.create()), PREPARED),
+        (client_of(chain=2), PREPARED),
+        (client_of(registry="22"), PREPARED),
+        (client_of(), replace(PREPARED, payload=other_data)),
     ]
     derived = [submitter_in(tmp_path, client)._derive(prepared) for client, prepared in cases]
-    secrets = {secret for _, keys, opening in derived if keys for secret in (keys.master, opening.salt)}
-    assert len(secrets) == 2 * len(cases)
+    assert len({opening.salt for opening in derived}) == len(cases)
 
 
 async def test_a_submission_that_a_reorg_renumbered_is_revealed(
@@ -101,7 +96,7 @@ async def test_resuming_never_pays_for_a_new_commitment(tmp_path: Path, monkeypa
     monkeypatch.setattr(submit, "wait_for_committee", AsyncMock())
     client = client_of()
     with pytest.raises(submit.NotRevealedError, match="lost its place"):
-        await submitter_in(tmp_path, client).contribute(replace(SEALED, only_resume=True), wait=False)
+        await submitter_in(tmp_path, client).contribute(replace(PREPARED, only_resume=True), wait=False)
     client.submissions.commit.assert_not_called()
 
 

@@ -23,7 +23,6 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review, describe_doubts
-from hydra_node.system import filesystem
 from tests.support.hub import require_model
 from tests.support.reviews import HATEFUL, deliver, save_moderator, write_recordings, write_rows
 
@@ -40,8 +39,8 @@ def ledger(tmp_path: Path) -> ReviewStore:
     return ReviewStore(tmp_path / "reviews" / "ledger")
 
 
-def texts(folder: Path, *, sealed: bool = False) -> Delivery:
-    return deliver(write_rows(folder / "rows.jsonl", [{"text": each} for each in TEXTS]), "?..x", "..", sealed=sealed)
+def texts(folder: Path) -> Delivery:
+    return deliver(write_rows(folder / "rows.jsonl", [{"text": each} for each in TEXTS]), "?..x", "..")
 
 
 async def screen(delivery: Delivery, ledger: ReviewStore, model: str) -> str:
@@ -115,18 +114,6 @@ def test_a_date_is_shown_as_a_date(tmp_path: Path, ledger: ReviewStore) -> None:
     rows = [{"sold": f"2024-03-{day}", "label": day % 2} for day in range(10, 30)]
     (item,) = Review(deliver(write_rows(tmp_path / "rows.jsonl", rows), "."), ledger).items(1)
     assert display.Cell("sold", "2024-03-10 00:00:00") in display.cells(item.row or {})
-
-
-def test_sealed_items_are_shown_but_never_stored(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
-    delivery = texts(tmp_path, sealed=True)
-    asyncio.run(screen(delivery, ledger, model))
-    review = Review(delivery, ledger)
-    assert [item.row for item in review.items(1, start=2)] == [{"text": TEXTS[2]}, None]
-    files = [path for path in tmp_path.rglob("*") if path.is_file()]
-    assert [path.name for path in files if b"ada@gmail" in path.read_bytes()] == ["rows.jsonl"]
-    filesystem.remove(tmp_path / "node" / "keys")
-    with pytest.raises(HydraError, match="revoked"):
-        review.items(1)
 
 
 async def test_moderation_is_never_skipped_silently_and_runs_once(

@@ -8,7 +8,7 @@ import pytest
 from hydra_node import Client, Config
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.datasets import campaign_manifest, exporting, importing, items, sharded
-from hydra_node.datasets.campaign_manifest import Manifest, Reference, no_keys
+from hydra_node.datasets.campaign_manifest import Manifest, Reference
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
@@ -42,11 +42,6 @@ def bought(ipfs):
     return campaign(ipfs, {1: ["write to ada@gmail.com", "by ada"], 2: ["by bob", "also by bob"], 3: ["by cy"]})
 
 
-def unsealed(ipfs):
-    manifest = campaign_manifest.load_manifest(ipfs, bought(ipfs))
-    return campaign_manifest.save(ipfs, campaign_manifest.unseal(ipfs, manifest, no_keys))
-
-
 def copied(ipfs):
     return importing.create(ipfs, str(bought(ipfs)), SKIPPING, license_name="none", report=print)
 
@@ -64,7 +59,7 @@ def as_reference(ipfs):
     return campaign(ipfs, {9: ["by dee"]}, reference=reference, license="MIT", consent="For anything.")
 
 
-@pytest.mark.parametrize("make", [bought, unsealed, copied, combined, as_reference])
+@pytest.mark.parametrize("make", [bought, copied, combined, as_reference])
 def test_withdrawn_rows_leave_and_the_terms_stay(make) -> None:
     ipfs = Memory()
     data = sharded.open_dataset(ipfs, make(ipfs))

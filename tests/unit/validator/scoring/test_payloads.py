@@ -52,7 +52,7 @@ def revealed(found: tuple[items.Item, ...], count: int | None = None) -> Reveal:
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
-    return Payloads(host, None, 1, POLICY, stall_seconds, workers=Workers(), grant=NOTHING)  # type: ignore[arg-type]
+    return Payloads(host, 1, POLICY, stall_seconds, workers=Workers(), grant=NOTHING)  # type: ignore[arg-type]
 
 
 async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.Item, ...], str]:

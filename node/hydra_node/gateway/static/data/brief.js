@@ -25,9 +25,7 @@ export function showBrief(campaign) {
   at("command").textContent = `hydra-node data submit --campaign ${number} --file FILE`;
 
   at("voice-warning").hidden = !asksFor(campaign, "audio");
-  at("seen-by").textContent = campaign.sealed
-    ? t("This gateway, the validators and the sponsor get what you submit.")
-    : t("What you submit is published.");
+  at("seen-by").textContent = t("What you submit is published.");
   at("license").textContent = t("You give it under the license {license}.", { license });
   at("consent-text").textContent = campaign.consent;
   field("consent").checked = false;

@@ -7,7 +7,7 @@ import { parsePreviews } from "./items.js";
 const MAX_PASSED = 10_000; // as in gateway/data/routes.py
 const sentKey = (draftKey) => `sent ${draftKey}`;
 
-/** Remember the prompts of submitted items. The gateway learns of them late and, if they are sealed, never. */
+/** Remember the prompts of submitted items. The gateway learns of them late. */
 export function rememberAnswered(draftKey, items) {
   return update(sentKey(draftKey), (sent = []) => [...sent, ...indicesOf(items)]);
 }

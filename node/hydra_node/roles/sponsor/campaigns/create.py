@@ -75,7 +75,6 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             license=request.license_name,
             consent=request.consent,
             max_items=request.max_items or items.MAX_ITEMS,
-            sealed=request.sealed,
         )
         view = policy.view
         places, examples = zip(*complete_items(table, view), strict=True)

@@ -8,20 +8,11 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.datasets import campaign_manifest
-from hydra_node.datasets.campaign_manifest import (
-    MAX_GROUP_NAME,
-    KeyLookup,
-    Manifest,
-    Reference,
-    load_entry,
-    load_reference,
-    no_keys,
-)
+from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_entry, load_reference
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, DatasetStored, Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
@@ -44,9 +35,6 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 from hydra_node.system.terminal import pluralize
-
-KEY_TIMEOUT = 120.0
-"""Timeout for fetching the keys of one sealed submission."""
 
 
 class CampaignFailedError(HydraError):
@@ -129,9 +117,7 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
         report(Note(f"{doubts}; to decide, run: {client.command(f'campaign review {campaign}')}"))
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
-    policy = await fetch_policy(client, host, campaign)
-    if not policy.sealed:
-        await asyncio.to_thread(host.store.mark_public, cid)
+    await asyncio.to_thread(host.store.mark_public, cid)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference"
     report(DatasetStored(text, Topic.DATASET_BUILT, str(cid), len(manifest), job=campaign))
     return cid
@@ -145,7 +131,6 @@ async def _receive(
     Raises:
         CampaignFailedError: The campaign ended without a result, or nothing was accepted.
         ResultUnavailableError: No peer provided the result or a submission. Calling again resumes the download.
-        KeyMissingError: No peer provided the keys of a sealed submission.
         HydraError: The moderation model is unavailable. The data is stored nonetheless.
     """
     await lifecycle.wait_for(client, campaign, lambda job: job.ended_at, "its end")
@@ -171,21 +156,16 @@ async def _store_accepted(client: ChainClient, host: Host, campaign: int, result
     policy = await fetch_policy(client, host, campaign)
     manifest = await asyncio.to_thread(_manifest, client, host, campaign, policy, Scores.read(document))
     manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report)
-    get_keys: KeyLookup = no_keys
-    if policy.sealed:
-        exchange = KeyExchange(host, client, serve=False)
-        get_keys = exchange.ring.get_keys
-        await exchange.unlock(manifest, KEY_TIMEOUT)
     # Loading fetches every payload, so this node can provide the entire dataset.
     for entry in manifest.entries:
-        await asyncio.to_thread(load_entry, host.ipfs, manifest.columns, entry, get_keys)
+        await asyncio.to_thread(load_entry, host.ipfs, manifest.columns, entry)
     return await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
 
 
 def _without_withdrawn(
     client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener
 ) -> Manifest:
-    """Omit withdrawn submissions before anything is fetched, since their data and keys may be gone."""
+    """Omit withdrawn submissions before anything is fetched, since their data may be gone."""
     remaining = manifest_without(host.ipfs, manifest, find_withdrawn(client, manifest.lineage, report))
     if not remaining.entries:
         raise _failure(client, campaign, "all accepted submissions were withdrawn")

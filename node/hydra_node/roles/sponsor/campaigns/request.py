@@ -69,8 +69,6 @@ class CampaignRequest(ScoringOptions):
     """The one license of the reference and of all submissions."""
     consent: str = "I have the right to share this data, and everyone who appears in it has consented."
     """Statement that contributors must accept."""
-    sealed: Annotated[bool, COMMON] = False
-    """Encrypt submissions for the validators and you."""
     items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None
     """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
     Default: the number of prompts or else of reference items, or 100 if that is more."""

@@ -13,7 +13,6 @@ import msgspec
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets import sharded
-from hydra_node.datasets.campaign_manifest import KeyLookup
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
@@ -21,7 +20,6 @@ from hydra_node.events import Busy, Evaluated, Listener, ModelMeasured, Note, No
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.roles.participant.datasets import key_ring
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.jobs.evaluate import records, wording
@@ -54,7 +52,6 @@ def _columns(group_by: Sequence[str]) -> tuple[str, ...]:
 
 
 def check(
-    get_keys: KeyLookup,
     ipfs: IpfsClient,
     holdout: Holdout,
     *,
@@ -74,7 +71,7 @@ def check(
         report(Planning(f"test set: {text}"))
 
     training = sharded.open_dataset(ipfs, dataset)
-    with open_holdout(ipfs, holdout, training.used_columns(), note, get_keys) as table:
+    with open_holdout(ipfs, holdout, training.used_columns(), note) as table:
         rows = HoldoutRows.read(table, training.used_columns())
         groups = sum(len(set(grouping)) for grouping in rows.groupings(holdout.group_by))
     overlap = rows.count_in(training)
@@ -199,7 +196,7 @@ async def _evaluate(
         report(Note(text))
         report(busy)
 
-    outcomes = await asyncio.to_thread(measure, ipfs, models, holdout, note, key_ring(session).get_keys)
+    outcomes = await asyncio.to_thread(measure, ipfs, models, holdout, note)
     for model, outcome in zip(models, outcomes, strict=True):
         records.save_outcome(session.config.home, str(model.checkpoint), outcome)
         is_baseline = outcome.job == outcomes[-1].baseline  # the others' tables have its figures

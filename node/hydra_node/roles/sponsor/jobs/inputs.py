@@ -17,7 +17,6 @@ from typing import NamedTuple
 from hydra_node.chain.bindings.events import JobOpened, Revoked
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import importing
-from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
@@ -29,7 +28,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.models.recipe import MODEL_KEYWORDS
 from hydra_node.p2p.host import Host
-from hydra_node.roles.participant.datasets import current_dataset, key_ring, reachable_chain
+from hydra_node.roles.participant.datasets import current_dataset, reachable_chain
 from hydra_node.roles.participant.withdrawals import (
     CurrentDataset,
 )
@@ -56,14 +55,12 @@ class JobInputs(NamedTuple):
         sources: The path, hub name, CID or frame behind each name in the data. Empty for the arrays of a module.
         holdout: The test set, if there is one.
         trainers: The distinct addresses of the named trainers, sorted.
-        get_keys: Finds the keys of a sealed test set.
         datasets: What is known about those of the `sources` that are datasets, by name.
     """
 
     sources: dict[str, str | Frame]
     holdout: records.Holdout | None
     trainers: list[str]
-    get_keys: KeyLookup = no_keys
     datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
 
     def identities(self) -> list[str | Frame]:
@@ -96,7 +93,7 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
         # The other options choose the training data's columns. One that is dropped there may define the groups here.
         options = ReadOptions(encoding=request.columns.encoding, skip_unlabeled=request.columns.skip_unlabeled)
         holdout = evaluation.locate(session, request.test, request.group_by, options)
-    return JobInputs(sources, holdout, trainers, key_ring(session).get_keys, datasets)
+    return JobInputs(sources, holdout, trainers, datasets)
 
 
 def confirm_data(session: Session, inputs: JobInputs) -> None:

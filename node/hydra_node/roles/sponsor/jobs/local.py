@@ -188,7 +188,7 @@ async def _measure_and_export(
     outcome = None
     if inputs.holdout:
         # Planning has read the test set, and reported all that there is to say about it.
-        (outcome,) = await asyncio.to_thread(measure, ipfs, [trained], inputs.holdout, lambda _: None, inputs.get_keys)
+        (outcome,) = await asyncio.to_thread(measure, ipfs, [trained], inputs.holdout, lambda _: None)
         report(Evaluated(wording.for_terminal(outcome), msgspec.to_builtins(outcome)))
 
     report(Busy("waiting for the export"))

@@ -119,7 +119,7 @@ def plan(
         model_name = training_data.choose_model(ipfs, dataset, str(request.model), note)
         if inputs.holdout:
             sources = inputs.sources.values()
-            evaluation.check(inputs.get_keys, ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
+            evaluation.check(ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
         from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
         draft = compiler.draft_model(ipfs, model_name, dataset, options, note)

@@ -39,7 +39,7 @@ def gather(
     _check_same_encoding(options, trained)
     # Datasets come first, because their columns are settled, whereas a file can be read to fit them.
     cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
-    parts = {name: importing.open_readable(ipfs, cid) for name, cid in cids.items() if cid}
+    parts = {name: sharded.open_dataset(ipfs, cid) for name, cid in cids.items() if cid}
     for name in [each for each in sources if each not in parts]:
         like = next((first.used_columns() for first in parts.values()), ())
         _check_drop(options, like)

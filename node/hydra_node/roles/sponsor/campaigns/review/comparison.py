@@ -18,7 +18,7 @@ class SubmissionComparison:
     Attributes:
         compared: The number of its items for which others have given similar ones, or answered the same prompt.
         notes: What speaks against each of those items that differs, by its index. A note quotes no contributed text,
-            since it is stored, and the text may be sealed.
+            since it is stored, and the text may be withdrawn.
         contradicts: None unless the submission stands out.
     """
 

@@ -4,8 +4,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import dates, images, items, sealing
+from hydra_node.datasets import dates, images, items
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.errors import InvalidDataError
@@ -16,7 +15,6 @@ from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import FileWalk
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.campaigns.view import written_texts
 
@@ -28,10 +26,7 @@ def submission_number(submission_id: int) -> int:
 
 @dataclass(frozen=True)
 class Delivery:
-    """A finished campaign whose accepted items and scores are pinned in the data directory `folder`.
-
-    Sealed items are decrypted for each use and never stored, so destroying their keys still erases them.
-    """
+    """A finished campaign whose accepted items and scores are pinned in the data directory `folder`."""
 
     campaign: int
     sponsor: str
@@ -67,18 +62,11 @@ class Delivery:
         return any(column.kind in ("text", "words", "messages") for column in self.contributed_columns)
 
     def read(self, submission: int) -> dict[int, Item]:
-        """Return a submission's items by index. Rejected ones are missing if it is sealed or wholly rejected."""
+        """Return a submission's items by index. Rejected ones are missing if it is wholly rejected."""
         entry = self.entries.get(submission)
         if entry is None:
             return {}
-        payload = self._file(entry.payload)
-        if not sealing.is_sealed(payload):
-            return dict(enumerate(items.unpack(payload)))
-        keys = KeyRing(SecretStore(Path(self.folder, KEYS_FOLDER))).get_keys(entry.payload)
-        if keys is None:
-            raise self._missing(f"the keys of submission {submission}, which its contributor may have revoked")
-        opened = sealing.unpack(payload).open(keys, entry.accepted)
-        return dict(zip(entry.accepted, opened, strict=True))
+        return dict(enumerate(items.unpack(self._file(entry.payload))))
 
     def decode(self, item: Item) -> Row | None:
         """Return an item's cells with its class by name, or None if it is malformed, as a rejected one may be."""

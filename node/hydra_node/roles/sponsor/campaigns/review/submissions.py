@@ -83,7 +83,7 @@ class ReviewedItem:
         contradiction: What speaks against its label or answer, if anything.
         row: The cells by column, with a photo as PNG bytes and a recording as 16 kHz int16 samples. A stranger wrote
             them, so print them with `repr`.
-            None for a rejected item that is sealed or malformed, or whose whole submission was rejected.
+            None for a rejected item that is malformed, or whose whole submission was rejected.
     """
 
     index: int

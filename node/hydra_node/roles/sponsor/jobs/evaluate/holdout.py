@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from hydra_node.datasets import importing, sharded
-from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
 from hydra_node.datasets.columns import Column, DateOrder, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
 from hydra_node.datasets.features import lacks_gaps
@@ -25,9 +24,7 @@ MAX_GROUP_COLUMNS = 8
 
 
 @contextmanager
-def open_holdout(
-    ipfs: IpfsClient, holdout: Holdout, trained: Sequence[Column], report: Report, get_keys: KeyLookup = no_keys
-) -> Iterator[Table]:
+def open_holdout(ipfs: IpfsClient, holdout: Holdout, trained: Sequence[Column], report: Report) -> Iterator[Table]:
     """Scan a test set for a job that has `trained` on these columns. Of a source with splits, "test" is the default.
 
     Raises:
@@ -45,9 +42,9 @@ def open_holdout(
     with ExitStack() as stack:
         try:
             preferred = replace(options, split=options.split or "test")
-            table = stack.enter_context(importing.scan(ipfs, holdout.source, preferred, report, get_keys))
+            table = stack.enter_context(importing.scan(ipfs, holdout.source, preferred, report))
         except MissingSplitError:
-            table = stack.enter_context(importing.scan(ipfs, holdout.source, options, report, get_keys))
+            table = stack.enter_context(importing.scan(ipfs, holdout.source, options, report))
         if table.count > MAX_ROWS:
             expected = f"at most {MAX_ROWS:,}"
             raise InvalidDataError(f"the test set has {table.count:,} rows", expected=expected, remedy="use a sample")

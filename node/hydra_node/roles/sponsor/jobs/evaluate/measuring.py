@@ -8,7 +8,6 @@ import numpy as np
 
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import sharded
-from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.readers import Report
 from hydra_node.errors import HydraError, UnsupportedModelError
@@ -55,9 +54,7 @@ class _Run(NamedTuple):
         return np.array([actual == predicted for actual, predicted in pairs], np.float64)
 
 
-def measure(
-    ipfs: IpfsClient, models: Sequence[TrainedModel], holdout: Holdout, report: Report, get_keys: KeyLookup = no_keys
-) -> list[Outcome]:
+def measure(ipfs: IpfsClient, models: Sequence[TrainedModel], holdout: Holdout, report: Report) -> list[Outcome]:
     """Return the outcome of each model on the same rows. The first is the baseline of the others.
 
     Raises:
@@ -66,7 +63,7 @@ def measure(
         UnsupportedModelError: A job trained its sponsor's own module, or its model cannot be run.
     """
     recipes = [_recipe(ipfs, model) for model in models]
-    with open_holdout(ipfs, holdout, recipes[-1].columns, report, get_keys) as table:
+    with open_holdout(ipfs, holdout, recipes[-1].columns, report) as table:
         # Every mistake of the user is found before the first model runs.
         readings = [HoldoutRows.read(table, recipe.columns) for recipe in recipes]
         _require_one_task(models, readings)
