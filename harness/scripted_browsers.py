@@ -71,13 +71,6 @@ class ScriptedBrowser:
         async with http.get(f"{url}/compute/accounts/{self.address}", raise_for_status=True) as response:
             return await response.json()
 
-    async def withdraw(self, http: aiohttp.ClientSession, url: str) -> Any:
-        """Ask for the bond for the first time, and return the account. Raises aiohttp.ClientResponseError."""
-        signature = self.wallet.sign_message(protocol.withdrawal(self._gateway, 0, self.address))
-        request = {"signer": self.address, "payout": self.address, "signature": f"0x{signature.hex()}"}
-        async with http.post(f"{url}/compute/withdrawals", json=request, raise_for_status=True) as response:
-            return await response.json()
-
     def answer(self, assignment: bytes) -> bytes:
         """Return the signed, correct result."""
         number, samples, size = struct.unpack_from("<III", assignment)
@@ -116,15 +109,15 @@ class Served(NamedTuple):
     ledger: PayoutBook
 
     def invite(self) -> str:
-        """Return the link of a new invitation that covers the job."""
+        """Return the link of a new invitation."""
         with self.ledger.transaction() as db:
             invitations.remember_page(db, f"{self.url}/")
-            return invitations.create(db, 10**30).link
+            return invitations.create(db).link
 
 
 @contextlib.asynccontextmanager
-async def served(program: Program, folder: Path, *, rate: int = RATE, stake: int = 10 * RATE) -> AsyncIterator[Served]:
-    """Offer a job on loopback, on default terms. `rate` and `stake` are in wei."""
+async def served(program: Program, folder: Path) -> AsyncIterator[Served]:
+    """Offer a job on loopback, on default terms."""
     client = SimpleNamespace(
         address=GATEWAY.address,
         currency=HYDRA_TOKEN,
@@ -133,7 +126,7 @@ async def served(program: Program, folder: Path, *, rate: int = RATE, stake: int
         escrow=SimpleNamespace(address="0xe5c0"),
     )
     assert isinstance(program.spec, TrainingSpec)
-    job = StoredJob(JOB_ID, program.spec, TrainingTerms(rate, stake, program.spec.steps, 1, seats=64))
+    job = StoredJob(JOB_ID, program.spec, TrainingTerms(RATE, 10 * RATE, program.spec.steps, 1, seats=64))
     with PayoutBook.opened(folder / "ledger.sqlite") as ledger:
         service = ComputeService(cast(ChainClient, client), ledger, ComputeOptions(), keep_inputs=lambda _: None)
         server = Gateway(service.routes(), behind_proxy=True)

@@ -16,7 +16,6 @@ from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.bonds import WageTerms
 from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
 from hydra_node.gateway.visitor import Visitor
@@ -36,16 +35,16 @@ class Device(NamedTuple):
 
 
 def visitor(number: int) -> Visitor:
-    """Return a key that is paid to its own address, in a subnet of its own."""
+    """Return a key that is paid to its own address."""
     address = f"0x{number + 0x1000:040x}"
-    return Visitor(address, address, str(number))
+    return Visitor(address, address)
 
 
-def invite(ledger: PayoutBook, signer: str, cap: int) -> None:
-    """Vouch for a key."""
+def invite(ledger: PayoutBook, signer: str) -> None:
+    """Admit a key."""
     with ledger.transaction() as db:
         invitations.remember_page(db, "")
-        invitations.redeem(db, invitations.create(db, cap).link.partition("=")[2], signer)
+        invitations.redeem(db, invitations.create(db).link.partition("=")[2], signer)
 
 
 class VirtualGateway(Model):
@@ -55,20 +54,19 @@ class VirtualGateway(Model):
         model: Computes the results of the gateway and of its phones. Its parameters are overwritten.
         ledger: Has the job open.
         job_id: That job.
-        terms: Its terms.
         options: The gateway's.
         seed: That of the checks and of the noise.
     """
 
     def __init__(
-        self, model: Model, ledger: PayoutBook, job_id: int, terms: WageTerms, *, options: ComputeOptions, seed: int = 1
+        self, model: Model, ledger: PayoutBook, job_id: int, *, options: ComputeOptions, seed: int = 1
     ) -> None:
         super().__init__(model.program, model.vector(), threads=1)
         self.now = 0.0
         self.seconds = 1.0
         self.step = 0
         self.random = random.Random(seed)
-        self.pool = BrowserPool(ledger, job_id, terms, options, draws=self.random, clock=lambda: self.now)
+        self.pool = BrowserPool(ledger, job_id, options, draws=self.random, clock=lambda: self.now)
         self._model = model
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()

@@ -536,13 +536,11 @@ class GatewayStarted(Event, frozen=True, tag="gateway"):
 class GatewayResult(Event, frozen=True):
     """How a job's pay was divided, and the samples that the gateway `computed`, `delegated` and `checked`.
 
-    `forfeited_wei` is what `banned` browsers lost, and `held_wei` all bonds that the gateway's wallet now holds.
+    `banned` is the number of browsers that returned a false result.
     """
 
     browsers_wei: int
     own_wei: int
-    forfeited_wei: int
-    held_wei: int
     computed: int
     delegated: int
     checked: int

@@ -1,4 +1,4 @@
-"""A browser gets a false result past its gateway and asks for its bond before the conviction."""
+"""An invited browser gets a false result past its gateway, which is convicted for it."""
 
 import asyncio
 import contextlib
@@ -10,13 +10,12 @@ import pytest
 import requests
 
 from harness.scripted_browsers import ScriptedBrowser
+from harness.virtual_phones import invite
 from hydra_node.chain.bindings.events import JobOpened, TrainerBanned, TrainerJoined
 from hydra_node.chain.contracts import actions
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
-from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
-from hydra_node.gateway.visitor import Visitor
+from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.p2p.tasks import in_background
 from tests.support.gateway import staked_nodes, start_staked
 from tests.support.training.trainers import Event, is_
@@ -27,8 +26,6 @@ JOB = {
     "micro_batch": 2, "steps": 30, "global_batch": 400, "audit_rate": 1, "rate": HYDRA // 10**6,
     "min_trainers": 2, "shares": "equal", "browsers": True,
 }  # fmt: skip
-BOND = 2 * STAKE
-EARLIER_JOB = 99
 
 
 class Saboteur(FlatModel):
@@ -46,7 +43,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
-async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser(world: World) -> None:
+async def test_the_gateway_names_and_bars_the_liar_and_pays_the_other_browser(world: World) -> None:
     async with contextlib.AsyncExitStack() as stack:
         enter = stack.enter_async_context
         job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", images=500, **JOB))
@@ -55,9 +52,8 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         saboteur = await asyncio.to_thread(Saboteur.of, job.job.program)
         liar = ScriptedBrowser(2, saboteur, wallet.address)
         with PayoutBook.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
-            ledger.open_job(EARLIER_JOB, WageTerms(BOND, BOND, 0))
-            ledger.record(EARLIER_JOB, 0, Work({Visitor(each.address, each.address): 1 for each in (honest, liar)}))
-            ledger.close_job(EARLIER_JOB, 1, 2 * BOND)
+            for each in (honest, liar):
+                invite(ledger, each.address)
 
         options = ("--web=127.0.0.1:0", "--check-rate=0", "--bootstrap", str(job.host.address))
         gateway = await start_staked(world, "gateway", "gateway", *options, module="tests.support.patient_gateway")
@@ -75,9 +71,8 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         await enter(in_background(*[each.work(await each.connect(http, url)) for each in (honest, liar)]))
         await job.train("ann")
 
-        await reported("step")
-        for each in (honest, liar):
-            assert int((await each.withdraw(http, url))["locked_wei"]) >= STAKE
+        account = f"{url}/compute/accounts/{honest.address}"
+        await job.until(lambda: int(requests.get(account, timeout=60).json()["certified_wei"]), "certified wages")
         saboteur.is_lying = True
         result = await reported("gateway_result")
         traced = next(filter(is_("liar_traced"), gateway.events), None)
@@ -85,10 +80,11 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         slashed = (await job.event(TrainerBanned, trainer=wallet.address)).slashed
 
         assert liar.address in traced["message"] and result["banned"] == 1
-        assert result["forfeited_wei"] >= slashed == STAKE
+        assert slashed == STAKE and result["browsers_wei"] > 0
         balance = job.sponsor.token.balance_of
-        await job.until(lambda: balance(honest.address) == BOND + result["browsers_wei"], "the honest browser's pay")
-        assert await asyncio.to_thread(balance, liar.address) <= BOND - STAKE
+        await job.until(lambda: balance(honest.address) == result["browsers_wei"], "the honest browser's pay")
+        assert await asyncio.to_thread(balance, liar.address) == 0
+        assert [(await each.account(http, url))["invited"] for each in (honest, liar)] == [True, False]
 
         # The trace has cleared the gateway's own machine, so it replaces its stake and takes the next job.
         offer = (await job.event(JobOpened)).terms

@@ -20,6 +20,7 @@ class PatientPool(BrowserPool):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._changed = threading.Condition(self._lock)
+        self._served: _Wave | None = None
 
     def deliver(self, browser: Browser, answer: Answer) -> None:
         with self._changed:
@@ -32,13 +33,14 @@ class PatientPool(BrowserPool):
             self._changed.notify()
 
     def _hand_out(self, wave: _Wave) -> None:
+        if wave is self._served:
+            return
+        self._served = wave
         # Whatever was measured, the gateway and its browsers count as equally fast.
         self._own_pace = 1.0
         for browser in wave.standings:
             browser.pace = Pace.of_trial(1, 1.0, 1.0)
         super()._hand_out(wave)
-        for standing in wave.standings.values():
-            standing.quota = 0
 
     def _begin(self, wave: _Wave) -> None:
         super()._begin(wave)

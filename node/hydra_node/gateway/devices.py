@@ -1,4 +1,4 @@
-"""An operator's handle on the devices that its gateway trusts without a bond."""
+"""An operator's handle on the devices that may compute for its gateway."""
 
 import contextlib
 import sqlite3
@@ -10,12 +10,10 @@ from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.invitations import Invitation
 from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.gateway.server import is_loopback
-from hydra_node.roles.participant.account import Amount, positive_amount
 from hydra_node.session.node import WalletNode
 from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import pluralize
 
-DEFAULT_CAP = "1000"  # tokens, which covers any job with the default reward
 MAX_AT_ONCE = 256
 
 
@@ -26,20 +24,17 @@ class GatewayDevices:
     def __init__(self, client: Client) -> None:
         self._session = client.session
 
-    def invite(self, count: int = 1, cap: Amount = DEFAULT_CAP) -> list[Invitation]:
+    def invite(self, count: int = 1) -> list[Invitation]:
         """Make links, each of which serves one device. A false result of such a device can cost you a job's stake.
 
         Args:
             count: The number of invitations to create.
-            cap: The tokens for which you vouch. In a job whose liability is higher, the device also needs a bond.
 
         Raises:
             HydraError: An argument is invalid, the user declines, or this wallet has never run a gateway.
         """
         if not 1 <= count <= MAX_AT_ONCE:
             raise InvalidOptionError(f"cannot invite {count} devices", expected=f"1 to {MAX_AT_ONCE}")
-        currency = self._session.reader.currency
-        wei = positive_amount(cap, currency)
         with self._transaction() as db:
             url = invitations.page_url(db)
         if is_loopback(url):
@@ -47,11 +42,11 @@ class GatewayDevices:
                 f"only this computer can open {url}; for phones, first restart the gateway with --web 0.0.0.0:8480"
             )
         self._session.confirm(
-            f"Vouch for {pluralize(count, 'device')} with {currency.format(wei)} each?"
+            f"Invite {pluralize(count, 'device')}?"
             " An invited device that lies can cost you a job's stake, and you get nothing back."
         )
         with self._transaction() as db:
-            return [invitations.create(db, wei) for _ in range(count)]
+            return [invitations.create(db) for _ in range(count)]
 
     def invitations(self) -> list[Invitation]:
         """Return all invitations, without their links. Raises HydraError if this wallet has never run a gateway."""
@@ -59,7 +54,7 @@ class GatewayDevices:
             return invitations.listed(db)
 
     def revoke(self, number: int) -> None:
-        """End an invitation. A device that has used it keeps its pay, and goes on as a stranger. Raises HydraError."""
+        """End an invitation. A device that has used it keeps its pay, and gets no more work. Raises HydraError."""
         with self._transaction() as db:
             invitations.revoke(db, number)
 

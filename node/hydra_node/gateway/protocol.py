@@ -145,8 +145,3 @@ def read_result(data: bytes, text: str, signer: str, number: int, parameters: in
 def receipt(chain_id: int, escrow: str, signer: str, wei: int) -> str:
     """Return the text with which a gateway acknowledges all of a key's certified pay so far."""
     return f"hydra-receipt:{chain_id}:{escrow.lower()}:{signer}:{wei}"
-
-
-def withdrawal(gateway: str, earlier_withdrawals: int, payout: str) -> str:
-    """Return the text with which a browser asks for its bond."""
-    return f"hydra-leave:{gateway.lower()}:{earlier_withdrawals}:{payout}"

@@ -74,9 +74,7 @@ class GatewayOptions(Options):
     commission: Annotated[float, Meta(ge=0, le=100)] = 10.0
     """Percentage of the browsers' pay to keep."""
     check_rate: Annotated[float, Meta(ge=0, le=1)] = 0.05
-    """Lowest fraction of the browsers' results to recompute."""
-    newcomer_share: Annotated[float, Meta(ge=0, le=1)] = 0.2
-    """Fraction of its own work that the gateway may pay browsers without a full bond to repeat."""
+    """Fraction of the browsers' results to recompute."""
     min_payout: Amount = ""
     """Smallest pay to transfer. Default: 0.001 tokens."""
     public_rpc: str = ""
@@ -90,7 +88,7 @@ class GatewayOptions(Options):
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
         if not (self.stake or self.job):
-            for flag in self.changed_flags("commission", "check_rate", "newcomer_share"):
+            for flag in self.changed_flags("commission", "check_rate"):
                 raise InvalidOptionError(f"{flag} has no effect without --stake", remedy="remove it, or add --stake")
 
 
@@ -113,7 +111,7 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
     least = _min_payout(options, chain.currency)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
     trains = bool(stake or options.job)
-    terms = ComputeOptions(round(100 * options.commission), options.check_rate, options.newcomer_share)
+    terms = ComputeOptions(round(100 * options.commission), options.check_rate)
     ledger_file = ledger_path(chain, node.folder)
 
     async def work(host: Host, compute: ComputeService, payouts: Payouts, me: Registration, report: Listener) -> None:
@@ -177,7 +175,7 @@ def _describe_start(url: str, port: int, *, trains: bool) -> str:
     if is_loopback(url):
         text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{port}"
     if trains:
-        return text + "\nstrangers must first earn a bond; for devices that you trust: hydra-node device invite"
+        return text + "\nonly invited devices compute; to invite one that you trust: hydra-node device invite"
     return text + "\nit only collects data; to train with browsers too, pass --stake"
 
 

@@ -4,8 +4,7 @@ from typing import NamedTuple
 
 
 class Visitor(NamedTuple):
-    """The lowercase addresses that sign a browser's results and that receive its pay, and where it connects from."""
+    """The lowercase addresses that sign a browser's results and that receive its pay."""
 
     signer: str
     payout: str
-    subnet: str = ""

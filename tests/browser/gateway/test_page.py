@@ -27,6 +27,7 @@ from hydra_node.gateway.visitor import Visitor
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.browser_job import program, samples
 from tests.support.home_link import HomeLink
+from tests.support.p2p.peers import until
 
 pytestmark = pytest.mark.slow
 TIMEOUT_MS = 45_000
@@ -75,6 +76,7 @@ class Phone:
     link: HomeLink
     url: str
     folder: Path
+    invitation: str = ""
 
     @contextlib.asynccontextmanager
     async def gateway(self, *, trains: bool = True) -> AsyncIterator[Served]:
@@ -86,8 +88,9 @@ class Phone:
             while trains and not stop.is_set():
                 gateway.gradient(0, model, samples())
 
-        async with served(job, self.folder, stake=10**6 * RATE) as gateway:
+        async with served(job, self.folder) as gateway:
             self.link.target = urlsplit(gateway.url).port or 0
+            self.invitation = urlsplit(gateway.invite()).fragment
             training = asyncio.create_task(asyncio.to_thread(train))
             try:
                 yield gateway
@@ -98,8 +101,11 @@ class Phone:
     async def tap(self, name: str) -> None:
         await self.page.get_by_role("button", name=name).tap()
 
+    async def open_invitation(self) -> None:
+        await self.page.goto(f"{self.url}#{self.invitation}")
+
     async def start(self) -> None:
-        await self.page.goto(self.url)
+        await self.open_invitation()
         await self.tap("Start computing")
 
     async def shows(self, selector: str, pattern: str) -> None:
@@ -173,7 +179,7 @@ async def test_one_tap_lasts_through_a_reload_a_restart_and_the_next_job(
         await expect(phone.page.get_by_role("button", name="Start computing")).to_be_visible(timeout=TIMEOUT_MS)
 
 
-async def test_a_stranger_can_start_before_there_is_a_job(phone: Phone) -> None:
+async def test_a_device_can_start_before_there_is_a_job(phone: Phone) -> None:
     await phone.page.route("**/compute/offer", lambda to: to.fulfill(body="null"))
     async with phone.gateway(trains=False):
         await phone.start()
@@ -249,7 +255,7 @@ async def test_a_download_stops_at_the_saved_data_limit_until_the_next_day(phone
     await page.clock.install()
     await phone.replace_engine(LARGE_ENGINE)
     async with phone.gateway():
-        await page.goto(phone.url)
+        await phone.open_invitation()
         await page.get_by_label("Data limit").select_option(label="100 MB")
         await phone.tap("Start computing")
         await phone.shows("#compute-status", "Paused at your data limit")
@@ -263,8 +269,7 @@ async def test_a_download_stops_at_the_saved_data_limit_until_the_next_day(phone
 
 async def test_the_data_limit_bounds_what_the_link_carries(phone: Phone) -> None:
     allowance = 200_000
-    async with phone.gateway() as gateway:
-        phone.url += f"#{urlsplit(gateway.invite()).fragment}"
+    async with phone.gateway():
         await phone.start()
         await phone.computes()
         limit = await phone.page.evaluate(USED_BYTES) + allowance
@@ -297,52 +302,52 @@ async def test_a_result_is_sent_while_the_engine_blocks_and_a_rejection_is_final
         await phone.shows("#compute-button", "Start computing")
 
 
-async def test_an_invitation_is_redeemed_by_a_tap_and_serves_one_key(phone: Phone) -> None:
+async def test_a_stranger_needs_an_invitation_which_a_tap_redeems_for_one_key(phone: Phone) -> None:
     page = phone.page
     async with phone.gateway(trains=False) as gateway:
-        link = f"{phone.url}#{urlsplit(gateway.invite()).fragment}"
-        await page.goto(link)
+        await page.goto(phone.url)
+        await phone.shows("#compute-status", "Ask the gateway's operator for an invitation link")
+        await expect(page.locator("#compute-button")).to_be_hidden()
+        await phone.check_layout("stranger")
+
+        await phone.open_invitation()
         await expect(page).to_have_url(phone.url)
         await page.reload()
-        await phone.shows("#compute-account", "With an invitation, you normally need no bond")
+        await expect(page.get_by_text("You have an invitation")).to_be_visible(timeout=TIMEOUT_MS)
         with gateway.ledger.transaction() as db:
             assert invitations.listed(db)[0].state is invitations.InvitationState.UNUSED
         await phone.tap("Start computing")
-        await phone.shows("#compute-account", "This device is invited")
+        await phone.shows("#compute-status", "Waiting for samples")
         await phone.tap("Stop computing")
 
         await page.evaluate("localStorage.clear()")
         await page.reload()
-        await page.goto(link)
-        await phone.tap("Start computing")
+        await phone.start()
         await phone.shows("#compute-status", "used in another browser")
-        await phone.shows("#compute-account", "held back as a bond")
-        await phone.tap("Start computing")
-        await phone.shows("#compute-status", "Waiting for samples")
+        await expect(page.locator("#compute-button")).to_be_hidden()
 
 
-async def test_a_visitor_leaves_with_the_bond_and_keeps_the_highest_valid_receipt(phone: Phone) -> None:
+async def test_a_visitor_is_paid_at_its_address_and_keeps_the_highest_valid_receipt(phone: Phone) -> None:
     page = phone.page
     async with phone.gateway(trains=False) as gateway:
         ledger = gateway.ledger
-        await phone.start()
+        await phone.open_invitation()
         signer = await phone.signer()
-        wage = ledger.books()[JOB_ID].terms.wage(1000)
-        ledger.record(JOB_ID, 0, Work({Visitor(signer, signer): 1000}))
-        ledger.certify(JOB_ID, {0: 1000})
-        await phone.shows("#compute-account", f"Held until jobs end{wage / 1e18:g} HYDRA")
-        ledger.close_job(JOB_ID, 1, 1000 * RATE)
-        await phone.shows("#compute-account", f"Held as a bond{wage / 1e18:g} HYDRA")
-
         await page.get_by_text("Where your pay goes").tap()
         await page.get_by_label("Payout address").fill(PAYOUT)
         await phone.tap("Save the address")
-        await phone.tap("Leave with my pay")
-        await phone.shows("#compute-account", "Being sent")
-        await phone.shows("#compute-account", "nothing is held back")
-        await phone.shows("#compute-button", "Start computing")
+        await phone.tap("Start computing")
+        await phone.shows("#compute-status", "Waiting for samples")
+        await until(lambda: ledger.statement(signer).account.payout == PAYOUT)
+
+        wage = ledger.books()[JOB_ID].terms.wage(1000)
+        ledger.record(JOB_ID, 0, Work({Visitor(signer, PAYOUT): 1000}))
+        ledger.certify(JOB_ID, {0: 1000})
+        await phone.shows("#compute-account", f"Due when the job ends{wage / 1e18:g} HYDRA")
+        ledger.close_job(JOB_ID, 1, 1000 * RATE)
+        await phone.shows("#compute-account", f"Being sent{wage / 1e18:g} HYDRA")
         assert [(each.address, each.wei) for each in ledger.payments()] == [(PAYOUT, wage)]
-        await phone.check_layout("left")
+        await phone.check_layout("paid")
 
         account = await page.evaluate(f"fetch('/compute/accounts/{signer}').then((answer) => answer.json())")
         await page.route("**/compute/accounts/*", lambda to: to.fulfill(json=account))

@@ -38,7 +38,6 @@ export async function loadEngine(...options) {
   return {
     async gradient(...inputs) {
       const result = await engine.gradient(...inputs);
-      // From the start, because with a bond a lie could get through and have the gateway slashed.
       new Int32Array(result.buffer)[0] ^= 1 << 22;
       return result;
     },
@@ -99,7 +98,8 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World, mon
         enter = stack.enter_async_context
         job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", "ben", images=1500, **JOB))
         started, peer = await enter(staked_nodes()), ("--bootstrap", str(job.host.address))
-        options = ("--web", "127.0.0.1:0")
+        # Every result is checked, or the lie would get the gateway convicted, as in tests/attacks.
+        options = ("--web", "127.0.0.1:0", "--check-rate=1")
         started.append(gateway := await start_staked(world, "gateway", "gateway", *options, *peer))
         port = (await gateway.wait_for(is_("gateway")))["port"]
         playwright = await enter(async_playwright())
@@ -110,7 +110,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World, mon
         engine += LIAR
         await contexts[2].route("**/engine.js", lambda to: to.fulfill(body=engine, content_type="text/javascript"))
         await gateway.wait_for(is_("joined"))
-        urls[0] += await asyncio.to_thread(invitation, world)
+        urls = [url + await asyncio.to_thread(invitation, world) for url in urls]
 
         with slow_renderers(4):
             steady, closed, liar = await asyncio.gather(*map(compute, contexts, urls))
@@ -132,9 +132,6 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World, mon
         async def balance(page: Page) -> int:
             return job.sponsor.token.balance_of(await page.text_content("#paid-to") or "")
 
-        await shows(reopened, "#compute-account", "Held as a bond")
-        assert await balance(reopened) == await balance(liar) == 0
-        await reopened.locator("#compute-leave").tap()
         paid = []
         for page in (steady, reopened):
             await shows(page, "#compute-money", "Paid")
@@ -142,8 +139,8 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World, mon
             signer = recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:]))
             paid.append(await balance(page))
             assert signer == world.client("gateway").address and receipt["text"].endswith(f":{paid[-1]}")
-        assert min(paid) > 0 and result["banned"] == 1 and result["held_wei"] == paid[1]
-        assert result["browsers_wei"] == sum(paid) and result["checked"] < result["delegated"]
+        assert min(paid) > 0 and result["banned"] == 1 and await balance(liar) == 0
+        assert result["browsers_wei"] == sum(paid) and result["checked"] == result["delegated"]
         assert not job.sponsor.history.find(TrainerBanned)
         await steady.screenshot(path=SCREENSHOTS / "phone-paid.png", full_page=True)
         await steady.evaluate(AXE.read_text(encoding="utf-8"))

@@ -11,10 +11,12 @@ import aiohttp
 import pytest
 
 from harness.scripted_browsers import GATEWAY, JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
+from harness.virtual_phones import invite
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.gateway.compute import routes
+from hydra_node.gateway.compute.pool import NOT_INVITED
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.p2p.tasks import in_background
 from tests.support.browser_job import program, samples
@@ -31,6 +33,11 @@ class Scene:
     gateway: Served
     http: aiohttp.ClientSession
     model: FlatModel
+
+    def invited(self, number: int = 1) -> ScriptedBrowser:
+        phone = browser(number)
+        invite(self.gateway.ledger, phone.address)
+        return phone
 
     async def train_until(self, done: Callable[[], object]) -> None:
         async with asyncio.timeout(60):
@@ -49,33 +56,31 @@ def browser(number: int = 1) -> ScriptedBrowser:
     return ScriptedBrowser(number, FlatModel.of(job_program()))
 
 
-async def test_a_browser_gets_a_signed_receipt_and_only_it_can_withdraw_its_bond(scene: Scene) -> None:
-    phone, ledger, at = browser(), scene.gateway.ledger, (scene.http, scene.gateway.url)
+async def test_an_invited_browser_is_paid_and_gets_a_signed_receipt(scene: Scene) -> None:
+    phone, ledger, at = scene.invited(), scene.gateway.ledger, (scene.http, scene.gateway.url)
     async with in_background(phone.work(await phone.connect(*at))):
         await scene.train_until(lambda: ledger.books()[JOB_ID].delegated)
     ledger.close_job(JOB_ID, 1, 1000 * RATE)
 
     account = await phone.account(*at)
     wage, receipt = account["samples"] * RATE * 9 // 10, account["receipt"]
-    assert int(account["bond_wei"]) == wage > 0
+    assert int(account["sending_wei"]) == wage > 0
     assert receipt["text"].endswith(f"{phone.address}:{wage}")
     assert recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:])) == GATEWAY.address
+    assert (await browser(2).account(*at))["receipt"] is None
 
-    thief = browser(2)
-    assert (await thief.account(*at))["receipt"] is None
-    thief.address = phone.address
-    with pytest.raises(aiohttp.ClientResponseError, match="403"):
-        await thief.withdraw(*at)
-    assert int((await phone.withdraw(*at))["sending_wei"]) == wage
-    with pytest.raises(aiohttp.ClientResponseError, match="403"):
-        await phone.withdraw(*at)  # a replay
+
+async def test_a_stranger_is_told_to_ask_for_an_invitation(scene: Scene) -> None:
+    socket = await browser().connect(scene.http, scene.gateway.url)
+    answer = await socket.receive(10)
+    assert (answer.data, answer.extra) == (routes.REJECTED, NOT_INVITED)
 
 
 async def test_a_browser_that_misses_its_deadline_is_disconnected(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(routes, "DEADLINE_SECONDS", 0.0)
-    phone = browser()
+    phone = scene.invited()
     socket = await phone.connect(scene.http, scene.gateway.url)
 
     async def answer_only_trials() -> str:
@@ -100,7 +105,7 @@ async def test_a_browser_that_misses_its_deadline_is_disconnected(
     ids=["unsigned", "another assignment", "timed as NaN", "short", "long"],
 )
 async def test_an_invalid_result_ends_the_connection_unpaid(scene: Scene, spoil: Callable[[bytes], bytes]) -> None:
-    phone = browser()
+    phone = scene.invited()
     socket = await phone.connect(scene.http, scene.gateway.url)
     await scene.train_until((assignment := asyncio.create_task(socket.receive_bytes())).done)
     await socket.send_bytes(spoil(phone.answer(await assignment)))
@@ -121,24 +126,21 @@ async def test_a_connection_without_a_valid_greeting_is_closed(
     assert (await socket.receive(10)).type is aiohttp.WSMsgType.CLOSE
 
 
-async def test_a_flood_from_one_subnet_cannot_keep_others_out(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(routes, "MAX_BROWSERS", 4)
-    flood = [await browser(number).connect(scene.http, scene.gateway.url, subnet=1) for number in range(4)]
-    with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
-        await browser(4).connect(scene.http, scene.gateway.url, subnet=1)
-    other = await browser(5).connect(scene.http, scene.gateway.url, subnet=2)
-    assert (await flood[0].receive(10)).extra == "The gateway is full." and not other.closed
-
-
-async def test_an_evicted_socket_is_closed_even_if_it_has_not_greeted(
+async def test_a_flood_of_strangers_displaces_no_invited_device_and_keeps_none_out(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(routes, "MAX_BROWSERS", 2)
-    url = f"{scene.gateway.url}/compute/socket/{JOB_ID}"
-    mute = [await scene.http.ws_connect(url, headers={"X-Forwarded-For": "11.0.1.1"}) for _ in range(2)]
-    await mute[0].receive_str()
-    await browser().connect(scene.http, scene.gateway.url, subnet=2)
-    assert (await mute[0].receive(10)).extra == "The gateway is full."
+    monkeypatch.setattr(routes, "MAX_BROWSERS", 4)
+    first = await scene.invited(1).connect(scene.http, scene.gateway.url, subnet=1)
+    await scene.train_until(asyncio.create_task(first.receive_bytes()).done)
+    url, headers = f"{scene.gateway.url}/compute/socket/{JOB_ID}", {"X-Forwarded-For": "11.0.1.1"}
+    flood = [await scene.http.ws_connect(url, headers=headers) for _ in range(3)]
+    with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
+        await scene.http.ws_connect(url, headers=headers)
+    await flood[0].receive_str()
+    second = await scene.invited(2).connect(scene.http, scene.gateway.url, subnet=2)
+    assert (await flood[0].receive(10)).extra == "The gateway is full."
+    await scene.train_until((assignment := asyncio.create_task(second.receive_bytes())).done)
+    assert await assignment
 
 
 async def test_greetings_that_wait_for_the_disk_leave_threads_for_the_trainer(

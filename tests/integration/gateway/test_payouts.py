@@ -13,9 +13,9 @@ import pytest
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.tx.outbox import OutboxEntry
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.gateway.pay.bonds import WageTerms
 from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
+from hydra_node.gateway.pay.wages import WageTerms
 from hydra_node.gateway.visitor import Visitor
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
@@ -57,9 +57,9 @@ def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: W
     client = world.client("gateway")
     accepted = {Visitor(address, address): samples for address, samples in (SAMPLES | {LIAR: 50, DUST: 1}).items()}
     with PayoutBook.opened(ledger_path(client, world.folder), min_payout=HYDRA) as ledger:
-        ledger.open_job(JOB, WageTerms(HYDRA, liability=0, commission=5000))
+        ledger.open_job(JOB, WageTerms(HYDRA, commission=5000))
         ledger.record(JOB, 0, Work(accepted))
-        ledger.forfeit(JOB, [LIAR])
+        ledger.ban(JOB, [LIAR])
         ledger.close_job(JOB, 1, 1000 * HYDRA)
     before = client.token.balance_of(client.address)
 

@@ -13,8 +13,8 @@ from harness.virtual_phones import invite, visitor
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.gateway.pay import payouts
-from hydra_node.gateway.pay.bonds import WageTerms
 from hydra_node.gateway.pay.ledger import PayoutBook, Work
+from hydra_node.gateway.pay.wages import WageTerms
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol import settlements
@@ -23,7 +23,7 @@ from hydra_validator.audit import judge
 from hydra_validator.audit.workbench import accusation_tag
 from tests.support.events import FakeHistory
 
-JOB, NEXT_JOB, TERMS = 1, 2, WageTerms(rate=10, liability=900, commission=1000)
+JOB, NEXT_JOB, TERMS = 1, 2, WageTerms(rate=10, commission=1000)
 ANN, EVE = visitor(1), visitor(2)
 WALLET, PEER = "0xgateway", "peer"
 
@@ -87,12 +87,10 @@ def test_only_the_file_that_convicted_matters(history: History, ledger: PayoutBo
     history.convict(3, "later", "0xthird")
     history.end()
     gateway.follow_jobs()
-    assert [ledger.statement(each.signer).account.bond for each in (ANN, EVE)] == [90, 0]
+    assert [(payment.signer, payment.wei) for payment in ledger.payments()] == [(ANN.signer, 90)]
 
 
-def test_bonds_stay_locked_until_the_end_is_final(
-    history: History, ledger: PayoutBook, gateway: payouts.Payouts
-) -> None:
+def test_wages_wait_until_the_end_is_final(history: History, ledger: PayoutBook, gateway: payouts.Payouts) -> None:
     history.end()
     history.leave_unconfirmed(2)
     gateway.follow_jobs()
@@ -102,19 +100,21 @@ def test_bonds_stay_locked_until_the_end_is_final(
     assert not ledger.books()
 
 
-def test_a_suspect_cannot_risk_a_second_stake(history: History, ledger: PayoutBook, gateway: payouts.Payouts) -> None:
-    guests = [ANN, EVE, visitor(3)]
+def test_a_trace_bars_the_liar_and_clears_the_others(
+    history: History, ledger: PayoutBook, gateway: payouts.Payouts
+) -> None:
+    guests = {ANN.signer, EVE.signer, visitor(3).signer}
     for guest in guests:
-        invite(ledger, guest.signer, 900)
-    ledger.open_job(NEXT_JOB, TERMS)
+        invite(ledger, guest)
     history.add(events.Restarted, launch=SimpleNamespace(expelled=[WALLET]))
     gateway.follow_jobs()
-    assert list(ledger.pledge(NEXT_JOB, guests).values()) == [0, 0, 900]
+    assert ledger.suspects() == {ANN.signer, EVE.signer}
 
     history.convict(0, "proof", WALLET)
     for _ in range(2):
         gateway.follow_jobs()
-        assert ledger.pledge(NEXT_JOB, [ANN, EVE]) == {ANN.signer: 900}
+        assert not ledger.suspects()
+        assert ledger.invited(guests) == guests - {EVE.signer}
 
 
 def test_a_repeated_last_step_is_paid_once(
@@ -127,7 +127,7 @@ def test_a_repeated_last_step_is_paid_once(
     history.add(events.Certified, certificate=SimpleNamespace(step=1))
     history.end()
     gateway.follow_jobs()
-    assert ledger.held() == TERMS.wage(20)
+    assert sum(payment.wei for payment in ledger.payments()) == TERMS.wage(20)
 
 
 def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: PayoutBook, gateway: payouts.Payouts) -> None:
@@ -139,9 +139,14 @@ def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: PayoutBook
 
     ledger.certify(JOB, {0: 20})
     assert options.planned_stake(client) == 25, "wages"
+    ledger.min_payout = 100
     ledger.close_job(JOB, 1, 200)
-    assert options.planned_stake(client) == 25, "bonds"
-    ledger.withdraw(ANN.signer, ANN.payout)
+    assert options.planned_stake(client) == 25, "savings"
+    ledger.min_payout = 1
+    ledger.open_job(NEXT_JOB, TERMS)
+    ledger.record(NEXT_JOB, 0, Work({ANN: 10}))
+    ledger.close_job(NEXT_JOB, 0, 0)
+    assert ledger.payments()
     assert options.planned_stake(client) == 25, "a payment that is due"
 
 

@@ -15,16 +15,17 @@ from harness.virtual_phones import Device, Phone, VirtualGateway, invite, visito
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.compute import pool
-from hydra_node.gateway.compute.pool import ComputeOptions, Idleness
-from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import PayoutBook
+from hydra_node.gateway.compute.pool import NOT_INVITED, ComputeOptions, Idleness
+from hydra_node.gateway.pay import invitations
+from hydra_node.gateway.pay.ledger import PayoutBook, Work
 from hydra_node.gateway.pay.tracing import find_liars
+from hydra_node.gateway.pay.wages import WageTerms
 from hydra_node.gateway.protocol import result_digest
 from tests.support.browser_job import program, samples
 
 DATA = samples(95)
 ALONE = 24.0  # seconds, for as many micro-batches, of which the last is partly filled
-JOB, TERMS = 1, WageTerms(rate=10, liability=2000, commission=1000)
+JOB, TERMS = 1, WageTerms(rate=10, commission=1000)
 PHONE = Device()
 
 
@@ -39,10 +40,10 @@ class Scene:
     def of(cls, ledger: PayoutBook, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
         model = FlatModel.of(program(**spec or {}))
         ledger.open_job(JOB, TERMS)
-        return cls(ledger, VirtualGateway(model, ledger, JOB, TERMS, options=ComputeOptions(**options)), model)
+        return cls(ledger, VirtualGateway(model, ledger, JOB, options=ComputeOptions(**options)), model)
 
-    def invited(self, number: int, device: Device = PHONE, cap: int = 10**30) -> Phone:
-        invite(self.ledger, visitor(number).signer, cap)
+    def invited(self, number: int, device: Device = PHONE) -> Phone:
+        invite(self.ledger, visitor(number).signer)
         return self.gateway.connect(number, device)
 
     def train(self, steps: int) -> list[bool]:
@@ -60,7 +61,7 @@ class Scene:
         return exact
 
     def earned(self, phone: Phone) -> int:
-        return self.ledger.statement(phone.visitor.signer).locked
+        return self.ledger.statement(phone.visitor.signer).certified
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ def test_no_device_lengthens_a_step(ledger: PayoutBook, device: Device) -> None:
     scene = Scene.of(ledger)
     for number in range(15):
         scene.invited(number, device)
-        scene.gateway.connect(100 + number, device)
+        scene.invited(100 + number, device)
     assert all(scene.train(8))
 
 
@@ -126,48 +127,38 @@ def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds
     assert scene.earned(phone) and not phone.browser.idleness
 
 
-def test_a_stranger_is_checked_less_as_its_bond_grows(ledger: PayoutBook) -> None:
+def test_a_revoked_device_gets_no_more_work_and_keeps_its_pay(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger)
-    phone = scene.gateway.connect(1, Device(1.0))
-    assert all(scene.train(25))
-    assert scene.seconds[1] == ALONE and np.mean(scene.seconds[-5:]) < 0.7 * ALONE
-    assert scene.earned(phone) > TERMS.liability
+    phone = scene.invited(1)
+    scene.train(3)
+    assigned, earned = phone.assigned, scene.earned(phone)
+    with ledger.transaction() as db:
+        invitations.revoke(db, 1)
+    scene.train(2)
+    assert (phone.assigned, phone.rejected) == (assigned, NOT_INVITED)
+    assert ledger.close_job(JOB, 5, 10**6).wages == earned > 0
 
 
-@pytest.mark.parametrize(("share", "rate"), [(0.0, 0.05), (0.2, 0.05), (0.2, 1.0)])
-def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: PayoutBook, share: float, rate: float) -> None:
-    scene = Scene.of(ledger, newcomer_share=share, check_rate=rate)
-    for generation in range(5):
-        phones = [scene.gateway.connect(20 * generation + number, PHONE) for number in range(20)]
-        scene.train(2)
-        for phone in phones:
-            phone.close()
-    book = ledger.books()[JOB]
-    assert share / 2 * book.computed <= book.checked <= share * book.computed
-
-
-def test_a_flood_of_strangers_does_not_slow_invited_phones_down(ledger: PayoutBook) -> None:
-    scene = Scene.of(ledger)
-    for number in range(6):
-        scene.invited(number)
-    scene.train(10)
-    for number in range(10, 40):
-        scene.gateway.connect(number, Device(0.1, 0.1, 0.1))
-        scene.gateway.connect(100 + number, PHONE).behavior = lambda _: None
-    scene.train(10)
-    assert np.mean(scene.seconds[12:]) < 1.1 * np.mean(scene.seconds[2:10])
+def test_a_suspect_cannot_risk_a_second_stake(ledger: PayoutBook) -> None:
+    scene = Scene.of(ledger, check_rate=0.0)
+    liar = scene.invited(1)
+    liar.behavior = double
+    ledger.open_job(JOB + 1, TERMS)
+    ledger.record(JOB + 1, 0, Work({liar.visitor: 1}))
+    ledger.mark_convicted(JOB + 1)
+    assert all(scene.train(4)) and "wrong" in liar.rejected
 
 
 @pytest.mark.parametrize("part", ["vector", "loss", "trace"])
-def test_one_wrong_bit_of_a_stranger_earns_nothing_and_changes_nothing(ledger: PayoutBook, part: str) -> None:
-    scene = Scene.of(ledger)
-    liar = scene.gateway.connect(1, PHONE)
+def test_one_wrong_bit_that_is_checked_earns_nothing_and_changes_nothing(ledger: PayoutBook, part: str) -> None:
+    scene = Scene.of(ledger, check_rate=1.0)
+    liar = scene.invited(1)
     liar.behavior = partial(flip_last_bit, part=part)
     assert all(scene.train(4))
     assert "wrong" in liar.rejected and not scene.earned(liar)
 
 
-def test_a_liar_that_is_caught_forfeits_at_once_and_none_of_its_results_stays_in_the_step(ledger: PayoutBook) -> None:
+def test_a_liar_that_is_caught_is_barred_at_once_and_none_of_its_results_stays_in_the_step(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger, check_rate=0.25)
     liar = scene.invited(1, Device(0.1, 0.1, 0.1))
     scene.train(3)
@@ -176,7 +167,10 @@ def test_a_liar_that_is_caught_forfeits_at_once_and_none_of_its_results_stays_in
     liar.browser.reject = lambda _: when_rejected.append(scene.earned(liar))
     liar.behavior = double
     assert all(scene.train(1)) and when_rejected == [0]
-    assert not ledger.arrive(liar.visitor) and not ledger.pledge(JOB, [liar.visitor])
+    assert not ledger.arrive(liar.visitor)
+
+    honest = scene.invited(2)
+    assert all(scene.train(3)) and scene.earned(honest)
 
 
 @pytest.mark.parametrize("spec", [{}, {"local": {"steps": 3}}], ids=["synchronous", "local steps"])

@@ -9,7 +9,7 @@ from hydra_node.cli.console.groups import WITH_ANNOUNCE
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.events import GatewayStarted
-from hydra_node.gateway.devices import DEFAULT_CAP, GatewayDevices
+from hydra_node.gateway.devices import GatewayDevices
 from hydra_node.gateway.service import GatewayOptions, run_gateway
 
 
@@ -28,18 +28,17 @@ def gateway(options: GatewayOptions, client: Annotated[Client, WITH_ANNOUNCE], o
 
 def invite(
     count: Annotated[int, typer.Option(help="Number of links; each serves one device.")] = 1,
-    cap: Annotated[str, typer.Option(help="Tokens for which you vouch, for each device.")] = DEFAULT_CAP,
     *,
     client: Client,
     output: Output,
 ) -> None:
     """Make links for devices that you trust.
 
-    An invited device speeds your gateway up at once, and is paid after each job. If it lies, you lose the job's stake.
+    Only invited devices compute for a gateway. They are paid after each job. If one lies, you lose the job's stake.
 
     Example: hydra-node device invite --wallet alice --count 3
     """
-    for each in GatewayDevices(client).invite(count, cap):
+    for each in GatewayDevices(client).invite(count):
         output.event("invitation", f"invitation {each.number}: {each.link}", number=each.number, link=each.link)
         if not output.as_json:
             segno.make_qr(each.link).terminal(compact=True)
@@ -50,9 +49,9 @@ def list_(client: Client, output: Output) -> None:
 
     Example: hydra-node device list --wallet alice
     """
-    rows = [(each.number, each.state, each.cap_wei, each.signer) for each in GatewayDevices(client).invitations()]
+    rows = [(each.number, each.state, each.signer) for each in GatewayDevices(client).invitations()]
     empty = "no invitations; make one with: hydra-node device invite"
-    output.table("invitations", ("number", "state", "cap_wei", "key"), rows, empty, client.session.reader.currency)
+    output.table("invitations", ("number", "state", "key"), rows, empty)
 
 
 def revoke(
@@ -62,7 +61,7 @@ def revoke(
 ) -> None:
     """Revoke an invitation.
 
-    A device that has used it keeps its pay, and goes on as a stranger.
+    A device that has used it keeps its pay, and gets no more work.
 
     Example: hydra-node device revoke 2 --wallet alice
     """

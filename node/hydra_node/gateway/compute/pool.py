@@ -23,7 +23,6 @@ from hydra_node.compute.engine.model import Gradient, Model, add_gradients
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute import schedule
 from hydra_node.gateway.compute.schedule import WINDOW, Pace
-from hydra_node.gateway.pay.bonds import WageTerms, check_probability
 from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, Work
 from hydra_node.gateway.pay.tracing import inputs_digest, parameters_digest
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
@@ -32,10 +31,10 @@ from hydra_node.gateway.visitor import Visitor
 # Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
 MAX_WAVE_BYTES = 1 << 29
 MAX_WAVE = 256
-USUAL_CHECK_RATE = 0.05
 TRIAL_PAUSE_SECONDS = 2.0  # before a device without work is measured again; it doubles each time
 MAX_TRIAL_PAUSE_SECONDS = 600.0
 LEDGER_RETRY_SECONDS = 60.0
+NOT_INVITED = "Only invited devices can compute. Ask the gateway's operator for an invitation link, and open it here."
 _log = logging.getLogger(__name__)
 
 
@@ -45,13 +44,11 @@ class ComputeOptions:
 
     Attributes:
         commission: The gateway's share of the pay for its browsers' samples, in basis points.
-        check_rate: The fraction of the results that it recomputes even for a full bond.
-        newcomer_share: The fraction of its own computation that may go into further checks, for smaller bonds.
+        check_rate: The fraction of the results that it recomputes.
     """
 
     commission: int = 1000
-    check_rate: float = USUAL_CHECK_RATE
-    newcomer_share: float = 0.2
+    check_rate: float = 0.05
 
 
 class Idleness(StrEnum):
@@ -59,8 +56,6 @@ class Idleness(StrEnum):
 
     NONE = ""
     TOO_SLOW = "This job's steps end before this device could deliver. It is measured again from time to time."
-    NOT_ITS_TURN = "Devices without a full bond take turns. With an invitation, this one would work in every step."
-    NOT_ADMITTED = "This job takes no more new devices from here. Ask the gateway's operator for an invitation."
     NO_LEDGER = "The gateway cannot record work at the moment."
 
 
@@ -80,14 +75,11 @@ class Browser:
     """The state of one connected browser. Only the `BrowserPool` changes it.
 
     Attributes:
-        visitor: The browser's signing and payout addresses, and its subnet.
+        visitor: The browser's signing and payout addresses.
         send: Sends an assignment. Must not block.
         reject: Ends the connection with a reason. Must not block.
         pace: The browser's measured speed; None until it has answered a trial.
         held: The browser's unanswered assignments, oldest first.
-        delivered: The number of results that the browser returned in time for the latest gradient.
-        is_useful: Whether the browser contributed to the latest complete gradient. It then keeps its place at a full
-            gateway.
     """
 
     visitor: Visitor
@@ -95,8 +87,6 @@ class Browser:
     reject: Callable[[str], object]
     pace: Pace | None = None
     held: deque[_Sent] = field(default_factory=deque)
-    delivered: int = 0
-    is_useful: bool = False
     idleness: Idleness = Idleness.NONE
     answered_at: float = 0.0
     trial_pause: float = 0.0
@@ -119,8 +109,6 @@ class _Standing:
     """How a browser is treated in one wave."""
 
     check_probability: float
-    extra_checks: float
-    quota: float
     has_parameters: bool = False
     has_work: bool = False
 
@@ -150,9 +138,8 @@ class BrowserPool:
     """The browsers of one job. `gradient` runs in the training thread; the other methods do not block.
 
     Args:
-        ledger: Knows the bonds, and records the work.
+        ledger: Knows who is invited, and records the work.
         job_id: A job that is open in the ledger.
-        terms: The wages that the gateway offers in this job.
         options: How much to check.
         draws: Selects the results to check. Defaults to the system's generator, which browsers cannot predict.
         clock: Returns monotonic seconds.
@@ -162,14 +149,12 @@ class BrowserPool:
         self,
         ledger: PayoutBook,
         job_id: int,
-        terms: WageTerms,
         options: ComputeOptions,
         *,
         draws: random.Random | None = None,
         clock: Callable[[], float] = time.perf_counter,
     ) -> None:
         self.browsers: dict[str, Browser] = {}  # by key
-        self.terms = terms
         self._ledger = ledger
         self._job_id = job_id
         self._options = options
@@ -179,7 +164,6 @@ class BrowserPool:
         self._lock = threading.RLock()
         self._wave: _Wave | None = None
         self._own_pace = 0.0  # seconds for an operation
-        self._newcomer_budget = 0.0  # a token bucket, in expected checks
         self._paused_until = 0.0
 
     def connect(self, browser: Browser) -> None:
@@ -210,7 +194,6 @@ class BrowserPool:
             task = wave.outstanding.pop(sent.number, None)
             if task is not None:
                 task.answer = answer
-                browser.delivered += 1
                 browser.trial_pause = 0.0
                 # Drawn only now, so that nothing that the browser saw before it answered depends on the draw.
                 if self._random.random() < wave.standings[browser].check_probability:
@@ -271,46 +254,33 @@ class BrowserPool:
             connected = list(self.browsers.values())
         if not connected or self._clock() < self._paused_until:
             return
-        backing = self._ledger.pledge(self._job_id, [each.visitor for each in connected])
-        self._random.shuffle(connected)
-        samples = max(task.batch.samples for task in wave.tasks)
-        # Under a higher floor, a stranger would look like a full bond and escape the newcomers' budget.
-        floor = min(self._options.check_rate, USUAL_CHECK_RATE)
-        with_full_bond = check_probability(self.terms, self.terms.liability, samples, floor)
+        invited = self._ledger.invited(each.visitor.signer for each in connected)
+        suspects = self._ledger.suspects()
+        self._random.shuffle(connected)  # of equal devices, none is always the first to get work
 
         with self._lock:
             for browser in connected:
                 signer = browser.visitor.signer
-                probability = check_probability(self.terms, backing.get(signer, 0), samples, floor)
-                extra_checks = max(0.0, probability - with_full_bond)
-                probability = max(probability, self._options.check_rate)
-                if signer not in backing or (extra_checks and not self._options.newcomer_share):
-                    browser.idleness = Idleness.NOT_ADMITTED
-                elif self.browsers.get(signer) is browser:
-                    wave.standings[browser] = _Standing(probability, extra_checks, quota=0)
-            self._set_quotas(wave)
+                if self.browsers.get(signer) is not browser:
+                    continue
+                if signer not in invited:  # its invitation has been revoked since it connected
+                    self._expel(signer, NOT_INVITED)
+                    continue
+                # Otherwise, one faulty device could cost a stake in each job until its first lie is traced.
+                probability = 1.0 if signer in suspects else self._options.check_rate
+                wave.standings[browser] = _Standing(probability)
             self._wave = wave
             self._hand_out(wave)
             self._send_trials(wave)
-
-    def _set_quotas(self, wave: _Wave) -> None:
-        # Sockets that never answer must not tie up the budget.
-        able = [each for each, standing in wave.standings.items() if each.pace or not standing.extra_checks]
-        extra_checks = [wave.standings[each].extra_checks for each in able]
-        wanted = [each.delivered + WINDOW for each in able]
-        for browser, quota in zip(able, schedule.quotas(extra_checks, wanted, self._newcomer_budget), strict=True):
-            wave.standings[browser].quota = quota
-            browser.delivered = 0
 
     def _send_trials(self, wave: _Wave) -> None:
         """Measure new devices, and those that seemed too slow. A trial is unpaid, and its result is not used."""
         now = self._clock()
         waiting = []
         for browser, standing in wave.standings.items():
-            is_due = standing.quota > 0 and now >= browser.answered_at + browser.trial_pause
+            is_due = now >= browser.answered_at + browser.trial_pause
             if not browser.held and not standing.has_work and (browser.pace is None or is_due):
                 waiting.append(browser)
-        waiting.sort(key=lambda browser: wave.standings[browser].extra_checks)
         largest = max(wave.tasks, key=lambda task: task.size)
         for browser in waiting[: len(wave.tasks)]:
             browser.trial_pause = min(2 * browser.trial_pause or TRIAL_PAUSE_SECONDS, MAX_TRIAL_PAUSE_SECONDS)
@@ -346,10 +316,10 @@ class BrowserPool:
             return
 
         liar = task.browser.visitor.signer
-        _log.info("browser %s returned a false gradient and forfeits its bond", liar)
-        self._ledger.forfeit(self._job_id, [liar])  # at once, since this gradient may never be finished
+        _log.info("browser %s returned a false gradient and is banned", liar)
+        self._ledger.ban(self._job_id, [liar])  # at once, since this gradient may never be finished
         with self._lock:
-            self._expel(liar, "A result of this device was wrong, so its held-back pay is forfeited.")
+            self._expel(liar, "A result of this device was wrong, so it gets no more work, and no pay for this job.")
             for each in wave.tasks:
                 if each.browser is task.browser and each.answer is not None:
                     each.answer = None
@@ -359,15 +329,11 @@ class BrowserPool:
     def _end(self, wave: _Wave) -> None:
         with self._lock:
             self._wave = None
-            # By the gateway's own work and not by the step's, so that newcomers never become its bottleneck.
-            added = self._options.newcomer_share * sum(task.own is not None for task in wave.tasks)
-            self._newcomer_budget = min(self._newcomer_budget + added, 1 + 2 * added)
             for browser, standing in wave.standings.items():
-                browser.is_useful = browser.delivered > 0
                 if standing.has_work or browser.pace is None:
                     browser.idleness = Idleness.NONE
                 else:
-                    browser.idleness = Idleness.TOO_SLOW if standing.quota else Idleness.NOT_ITS_TURN
+                    browser.idleness = Idleness.TOO_SLOW
 
     # Either thread
 
@@ -377,13 +343,11 @@ class BrowserPool:
         browsers = []
         candidates = []
         for browser, standing in wave.standings.items():
-            if browser.pace is not None and standing.quota > 0 and not any(sent.is_trial for sent in browser.held):
+            if browser.pace is not None and not any(sent.is_trial for sent in browser.held):
                 room = WINDOW - len(browser.held)
                 backlog = _backlog(browser, now)
                 browsers.append(browser)
-                candidates.append(
-                    schedule.MeasuredBrowser(browser.pace, backlog, standing.has_parameters, room, standing.quota)
-                )
+                candidates.append(schedule.MeasuredBrowser(browser.pace, backlog, standing.has_parameters, room))
 
         tasks = list(wave.unassigned)
         own_backlog = max(0.0, wave.busy_until - now) + self._own_pace * sum(task.size for task in wave.drawn)
@@ -391,10 +355,7 @@ class BrowserPool:
             task = tasks[choice.batch]
             task.browser = browsers[choice.candidate]
             task.due = now + choice.finish
-            standing = wave.standings[task.browser]
-            standing.quota -= 1
-            standing.has_work = True
-            self._newcomer_budget -= standing.extra_checks
+            wave.standings[task.browser].has_work = True
             wave.unassigned.remove(task)
             wave.outstanding[self._send(wave, task.browser, task, choice.finish)] = task
 

@@ -19,10 +19,10 @@ from hydra_node.errors import HydraError
 from hydra_node.gateway import protocol
 from hydra_node.gateway.compute import sandboxed
 from hydra_node.gateway.compute.download import MAX_MEMORY_BYTES, Download
-from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
+from hydra_node.gateway.compute.pool import NOT_INVITED, Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.pay.accounts import AccountApi
-from hydra_node.gateway.pay.bonds import WageTerms
 from hydra_node.gateway.pay.ledger import PayoutBook
+from hydra_node.gateway.pay.wages import WageTerms
 from hydra_node.gateway.visitor import Visitor
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
@@ -71,6 +71,7 @@ class _Connection:
 @dataclass(eq=False)
 class _Offer:
     job: StoredJob
+    terms: WageTerms
     download: Download
     pool: BrowserPool
     connections: list[_Connection] = field(default_factory=list)
@@ -82,7 +83,7 @@ class ComputeService:
     Args:
         client: Chain client with the trainer's wallet.
         ledger: The gateway's books.
-        options: The gateway's commission and check rates.
+        options: The gateway's commission and check rate.
         keep_inputs: Called with a job before any browser works on it, so that a lie can be traced. May block.
         trains: Whether the gateway takes jobs. If not, it only serves the accounts from earlier ones.
     """
@@ -129,9 +130,10 @@ class ComputeService:
     @contextlib.asynccontextmanager
     async def offering(self, job: StoredJob, download: Download) -> AsyncIterator[RemoteGradient]:
         """Like `serving`, once the job's files are prepared."""
-        terms = await asyncio.to_thread(self._ledger.open_job, job.job_id, WageTerms.of(job, self._options.commission))
+        wanted = WageTerms(job.terms.rate_per_sample, self._options.commission)
+        terms = await asyncio.to_thread(self._ledger.open_job, job.job_id, wanted)
         await asyncio.to_thread(self._keep_inputs, job.job_id)
-        offer = self._offer = _Offer(job, download, BrowserPool(self._ledger, job.job_id, terms, self._options))
+        offer = self._offer = _Offer(job, terms, download, BrowserPool(self._ledger, job.job_id, self._options))
         try:
             yield offer.pool.gradient
         finally:
@@ -144,7 +146,7 @@ class ComputeService:
         if offer is None:
             return web.json_response(None)
         job = offer.job
-        terms = offer.pool.terms
+        terms = offer.terms
         return web.json_response(
             {
                 "job": job.job_id,
@@ -219,9 +221,9 @@ class ComputeService:
             if hello.type is not WSMsgType.TEXT:
                 raise protocol.InvalidMessageError("expected a greeting")
         async with self._greeting_turn:
-            visitor = protocol.read_hello(hello.data, gateway, job_id, nonce)._replace(subnet=connection.subnet)
+            visitor = protocol.read_hello(hello.data, gateway, job_id, nonce)
             if not await asyncio.to_thread(self._ledger.arrive, visitor):
-                return REJECTED, "This key returned a wrong result."
+                return REJECTED, NOT_INVITED
         browser = connection.browser = _browser(visitor, connection)
         pool.connect(browser)
         session = protocol.session(gateway, job_id, nonce, visitor.payout)
@@ -270,16 +272,19 @@ def _browser(visitor: Visitor, connection: _Connection) -> Browser:
 
 
 def _admit(offer: _Offer, subnet: str, limit: int) -> _Connection:
-    """Add a connection. At the limit, the subnet with the most idle ones loses its oldest."""
+    """Add a connection. At the limit, the subnet with the most anonymous connections loses its oldest one.
+
+    A connection is anonymous until it has proved an invited key. So strangers cannot displace an invited device.
+    """
     if sum(each.subnet == subnet for each in offer.connections) >= MAX_PER_SUBNET:
         raise web.HTTPTooManyRequests(text="Too many devices of this network are computing.")
     staying = [each for each in offer.connections if not each.reason.done()]
     if len(staying) >= limit:
-        idle = [each for each in staying if not (each.browser and each.browser.is_useful)]
-        crowded = subnet_to_evict(Counter(each.subnet for each in idle), subnet)
+        anonymous = [each for each in staying if each.browser is None]
+        crowded = subnet_to_evict(Counter(each.subnet for each in anonymous), subnet)
         if not crowded:
             raise web.HTTPServiceUnavailable(text="The gateway is full.")
-        evicted = next(each for each in idle if each.subnet == crowded)
+        evicted = next(each for each in anonymous if each.subnet == crowded)
         evicted.close(WSCloseCode.TRY_AGAIN_LATER, "The gateway is full.")
     connection = _Connection(subnet)
     offer.connections.append(connection)

@@ -5,7 +5,6 @@ scheduling by earliest finish time (Topcuoglu, Hariri and Wu 2002), which stops 
 """
 
 import heapq
-import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple, Self
@@ -71,14 +70,12 @@ class MeasuredBrowser(NamedTuple):
         backlog: The seconds until the browser should have answered its current assignments.
         has_parameters: Whether the browser has been sent the parameters of this gradient.
         room: How many assignments the browser can take now.
-        quota: How many more assignments the browser may get in this gradient.
     """
 
     pace: Pace
     backlog: float
     has_parameters: bool
     room: int
-    quota: float
 
 
 class Choice(NamedTuple):
@@ -111,15 +108,15 @@ def plan(
         return state.pace.finish(size, state.backlog, has_parameters=state.has_parameters)
 
     own_finish = own_backlog + own_pace * sum(sizes)
-    queue = sorted((finish(index, sizes[0]), index) for index, state in enumerate(states) if state.quota > 0)
-    room = sum(states[index].room for _, index in queue)
+    queue = sorted((finish(index, sizes[0]), index) for index in range(len(states)))
+    room = sum(state.room for state in states)
     batch = 0
     while queue and room and batch < len(sizes):
         _, index = heapq.heappop(queue)
         state = states[index]
         size = sizes[batch]
         arrival = finish(index, size)
-        if state.quota <= 0 or MARGIN * arrival > own_finish - own_pace * size:
+        if MARGIN * arrival > own_finish - own_pace * size:
             room -= state.room
             continue
         if state.room:
@@ -127,33 +124,5 @@ def plan(
             yield Choice(batch, index, arrival)
         own_finish -= own_pace * size
         batch += 1
-        states[index] = MeasuredBrowser(state.pace, arrival, True, max(0, state.room - 1), state.quota - 1)
+        states[index] = MeasuredBrowser(state.pace, arrival, True, max(0, state.room - 1))
         heapq.heappush(queue, (finish(index, size), index))
-
-
-def quotas(extra_checks: Sequence[float], wanted: Sequence[int], budget: float) -> list[float]:
-    """Divide a gradient's budget for newcomers, whose work the gateway pays for although it also repeats it.
-
-    Half goes round, so that every visitor earns something. The rest goes to the largest bonds: they are the closest to
-    being useful, and a flood of new keys cannot displace them.
-
-    Args:
-        extra_checks: For each browser, in random order, how far its check probability exceeds that of a full bond.
-        wanted: How many micro-batches each could probably compute.
-        budget: The expected extra checks to allow.
-
-    Returns:
-        The most micro-batches for each browser; infinite for a full bond.
-    """
-    given = [0.0 if extra else math.inf for extra in extra_checks]
-    newcomers = [index for index, extra in enumerate(extra_checks) if extra]
-    left = budget
-    for index in newcomers:
-        if left > budget / 2 and left >= extra_checks[index]:
-            given[index] = 1
-            left -= extra_checks[index]
-    for index in sorted(newcomers, key=extra_checks.__getitem__):
-        more = max(0, min(wanted[index] - given[index], left // extra_checks[index]))
-        given[index] += more
-        left -= more * extra_checks[index]
-    return given

@@ -1,4 +1,4 @@
-"""What a gateway owes its browsers, and what it keeps if one of them lies (decision 0135).
+"""Which browsers may compute for a gateway, what the gateway owes them, and how it finds one that lies (decision 0135).
 
-Start at `bonds`, which has the rules. The `ledger` stores their outcome, and `payouts` follows each job to its end.
+Start at `ledger`, which keeps the books. `payouts` follows each job to its end, and then sends the wages.
 """

@@ -1,7 +1,7 @@
-"""Invitations, with which a gateway's operator vouches for a device in place of a bond.
+"""Invitations, with which a gateway's operator admits the devices that may compute (decision 0196).
 
-An invitation is a link with a secret. The first key that presents the secret is checked as if its bond were larger by
-the invitation's cap. If that device lies, the operator bears the loss. Functions run in a `PayoutBook.transaction`.
+An invitation is a link with a secret, and admits the first key that presents the secret. If that device lies, the
+operator bears the loss. Functions run in a `PayoutBook.transaction`.
 """
 
 import hashlib
@@ -14,7 +14,7 @@ from hydra_node.errors import HydraError
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS invitations (
-    number INTEGER PRIMARY KEY, secret_hash BLOB UNIQUE, cap TEXT, signer TEXT DEFAULT '', revoked INTEGER DEFAULT 0
+    number INTEGER PRIMARY KEY, secret_hash BLOB UNIQUE, signer TEXT DEFAULT '', revoked INTEGER DEFAULT 0
 );
 CREATE INDEX IF NOT EXISTS invitations_by_signer ON invitations (signer);
 CREATE TABLE IF NOT EXISTS page (url TEXT);
@@ -31,18 +31,16 @@ class InvitationState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """An invitation with which a gateway's operator vouches for one device.
+    """An invitation with which a gateway's operator lets one device compute.
 
     Attributes:
         number: The invitation's ID.
-        cap_wei: The amount for which the operator vouches.
         state: Whether the invitation is unused, in use or revoked.
         signer: The address of the key that has used it, if any.
         link: The URL that the device opens. It is known only when the invitation is made.
     """
 
     number: int
-    cap_wei: int
     state: InvitationState = InvitationState.UNUSED
     signer: str = ""
     link: str = ""
@@ -63,14 +61,14 @@ def page_url(db: sqlite3.Connection) -> str:
     return str(page[0])
 
 
-def create(db: sqlite3.Connection, cap: int) -> Invitation:
-    """Make an invitation that vouches for `cap` wei. Raises HydraError if the gateway has never run."""
+def create(db: sqlite3.Connection) -> Invitation:
+    """Make an invitation for one device. Raises HydraError if the gateway has never run."""
     url = page_url(db)
     secret = secrets.token_hex(16)
-    number = db.execute("INSERT INTO invitations (secret_hash, cap) VALUES (?, ?)", (_hash(secret), str(cap))).lastrowid
+    number = db.execute("INSERT INTO invitations (secret_hash) VALUES (?)", (_hash(secret),)).lastrowid
     assert number is not None
     # Browsers do not send a fragment, so the secret stays out of a proxy's log.
-    return Invitation(number, cap, link=f"{url}#invitation={secret}")
+    return Invitation(number, link=f"{url}#invitation={secret}")
 
 
 def redeem(db: sqlite3.Connection, secret: str, signer: str) -> None:
@@ -80,14 +78,14 @@ def redeem(db: sqlite3.Connection, secret: str, signer: str) -> None:
         raise HydraError("This invitation was used in another browser, or is revoked or incomplete. Ask for a new one.")
 
 
-def vouched(db: sqlite3.Connection, signer: str) -> int:
-    """Return the wei for which the operator vouches for a key."""
-    rows = db.execute("SELECT cap FROM invitations WHERE signer = ? AND NOT revoked", (signer,))
-    return max((int(cap) for (cap,) in rows), default=0)
+def is_invited(db: sqlite3.Connection, signer: str) -> bool:
+    """Return whether a key has used an invitation that has not been revoked."""
+    found = db.execute("SELECT 1 FROM invitations WHERE signer = ? AND NOT revoked", (signer,))
+    return found.fetchone() is not None
 
 
 def revoke(db: sqlite3.Connection, number: int) -> None:
-    """End an invitation. A device that has used it keeps its pay, and goes on as a stranger. Raises HydraError."""
+    """End an invitation. A device that has used it keeps its pay, and gets no more work. Raises HydraError."""
     invitation = next((each for each in listed(db) if each.number == number), None)
     if invitation is None:
         raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node device list")
@@ -104,11 +102,11 @@ def revoke_key(db: sqlite3.Connection, signer: str) -> None:
 def listed(db: sqlite3.Connection) -> list[Invitation]:
     """Return all invitations, oldest first."""
     found = []
-    for number, cap, signer, is_revoked in db.execute("SELECT number, cap, signer, revoked FROM invitations"):
+    for number, signer, is_revoked in db.execute("SELECT number, signer, revoked FROM invitations"):
         state = InvitationState.USED if signer else InvitationState.UNUSED
         if is_revoked:
             state = InvitationState.REVOKED
-        found.append(Invitation(number, int(cap), state, signer))
+        found.append(Invitation(number, state, signer))
     return found
 
 

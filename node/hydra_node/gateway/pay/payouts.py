@@ -33,7 +33,6 @@ from hydra_node.system.terminal import pluralize
 PAYMENT_SECONDS = 3.0  # between looks at the ledger
 RETRY_SECONDS = 30.0
 REFUSED_RETRY_SECONDS = 3600.0
-ABSENCE_CHECK_SECONDS = 3600.0
 TRACE_SECONDS = 7 * 86_400  # after a job's end, for which a conviction that cannot be traced holds up its wages
 _PARALLEL_TRANSFERS = 16
 _log = logging.getLogger(__name__)
@@ -60,11 +59,7 @@ class Payouts:
 
     async def run(self) -> None:
         """Work until canceled. Payments have their own loop, since a stranger can make any download time out."""
-        await race(
-            self._follow_chain(),
-            self._repeat("pay the browsers", self.send_payments, PAYMENT_SECONDS),
-            self._repeat("return old bonds", lambda: self._ledger.release_absent(time.time()), ABSENCE_CHECK_SECONDS),
-        )
+        await race(self._follow_chain(), self._keep_paying())
 
     async def until_liar_is_traced(self) -> None:
         """Wait until a conviction has been traced to a browser, which clears this machine. Each counts once."""
@@ -79,9 +74,9 @@ class Payouts:
         wages = 0
         # Read in the order in which money leaves, so that a job that closes meanwhile is not missed.
         for job_id, book in self._ledger.books().items():
-            certified = sum(position.wages for position in book.positions.values() if not position.is_forfeited)
+            certified = sum(wei for signer, wei in book.wages.items() if signer not in book.liars)
             wages += min(certified, client.escrow.claimed(job_id, client.address))
-        return wages + self._ledger.held() + sum(payment.wei for payment in self._ledger.payments())
+        return wages + self._ledger.saved() + sum(payment.wei for payment in self._ledger.payments())
 
     def keep_inputs(self, job_id: int) -> StoredJob:
         """Pin what tracing needs until a job is closed, which may be after its trainer has cleaned up. Blocking."""
@@ -123,10 +118,10 @@ class Payouts:
             self._followed.set()
             await asyncio.sleep(PAYMENT_SECONDS)
 
-    async def _repeat(self, purpose: str, action: Callable[[], None], seconds: float) -> NoReturn:
+    async def _keep_paying(self) -> NoReturn:
         while True:
-            await asyncio.to_thread(self._try, purpose, action)
-            await asyncio.sleep(seconds)
+            await asyncio.to_thread(self._try, "pay the browsers", self.send_payments)
+            await asyncio.sleep(PAYMENT_SECONDS)
 
     def _try(self, purpose: str, action: Callable[[], None]) -> bool:
         """Run an action unless it has failed recently, and return whether it has now succeeded."""
@@ -143,7 +138,7 @@ class Payouts:
         return True
 
     def _count_wages(self, job_id: int, book: JobBook) -> None:
-        # Only final certificates count, or a reorganization could take away a bond on which a check was skipped.
+        # Only final certificates count, or a reorganization could take away the pay behind a signed receipt.
         for certification in head_of(self._client.history, job_id, final=True).certifications[book.segments :]:
             paid_samples = {}
             for step in fetch_segment(self._host.ipfs, certification):
@@ -169,10 +164,12 @@ class Payouts:
     def _trace(self, accused: Accused) -> None:
         job = self.keep_inputs(accused.job_id)
         liars = trace(self._host.ipfs, self._ledger, job, self._host.peer_id, accused.cid)
-        self._ledger.forfeit(job.job_id, liars, ends_trace=True)
+        self._ledger.ban(job.job_id, liars, ends_trace=True)
         for signer in sorted(liars):
             self._traced_jobs.add(job.job_id)
-            text = f"job {job.job_id}: browser {signer} caused the false step; it is banned and forfeits its bond"
+            text = (
+                f"job {job.job_id}: browser {signer} caused the false step; it is banned, and not paid for the job"
+            )
             self._report(Notice(text, Topic.LIAR_TRACED, job=job.job_id))
 
     def _close(self, job_id: int) -> None:
@@ -190,25 +187,23 @@ class Payouts:
     def _describe(self, job_id: int, earned: int, closed: ClosedJob) -> GatewayResult:
         show = self._client.currency.format
         book = closed.book
-        held = self._ledger.held()
+        saved = self._ledger.saved()
         text = (
             f"job {job_id}: the gateway earned {show(earned)}, of which {show(closed.wages)} belong to browsers. They"
             f" computed {book.delegated:,} samples, and the gateway {book.computed:,}, with {book.checked:,} checks"
         )
-        if book.banned:
-            text += f". It banned {pluralize(book.banned, 'browser')}, and kept {show(closed.forfeited)} of theirs"
-        if held:
-            text += f". Leave {show(held)} in the wallet: these are the browsers' bonds"
+        if book.liars:
+            text += f". It banned {pluralize(len(book.liars), 'browser')}"
+        if saved:
+            text += f". Leave {show(saved)} in the wallet: this is pay that is still too small to send"
         return GatewayResult(
             text,
             browsers_wei=closed.wages,
             own_wei=earned - closed.wages,
-            forfeited_wei=closed.forfeited,
-            held_wei=held,
             computed=book.computed,
             delegated=book.delegated,
             checked=book.checked,
-            banned=book.banned,
+            banned=len(book.liars),
             job=job_id,
         )
 

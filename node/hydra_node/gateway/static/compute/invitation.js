@@ -2,7 +2,6 @@
 // a messenger's link preview may run this page too.
 
 import { postJson } from "../request.js";
-import { t } from "../words.js";
 
 const SECRET = "hydra-invitation";
 const TOO_MANY_REQUESTS = 429;
@@ -27,8 +26,7 @@ export async function redeemInvitation(signer) {
     return account;
   } catch (cause) {
     const isRefused = cause.status < 500 && cause.status !== TOO_MANY_REQUESTS;
-    if (!isRefused) throw cause;
-    localStorage.removeItem(SECRET);
-    throw new Error(`${cause.message} ${t("You can start without an invitation.")}`, { cause });
+    if (isRefused) localStorage.removeItem(SECRET);
+    throw cause;
   }
 }

@@ -1,12 +1,12 @@
 // The compute section. Whenever anything changes, `#update` decides anew whether this device should work.
 
 import { moment } from "../display.js";
-import { at, field, reporting, showText } from "../dom.js";
+import { at, field, showText } from "../dom.js";
 import { getJson } from "../request.js";
 import * as traffic from "../traffic.js";
 import { pageAccount, payoutAddress } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
-import { fetchAccount, showAccount, withdraw } from "./account.js";
+import { fetchAccount, showAccount } from "./account.js";
 import { sampleCount, size } from "./format.js";
 import { hasInvitation, redeemInvitation, rememberInvitation } from "./invitation.js";
 import { Job, Stage } from "./job.js";
@@ -50,8 +50,6 @@ export class ComputeSection {
   }
 
   #listen() {
-    const leave = reporting("compute-leave-status", () => this.#leave());
-    at("compute-leave").addEventListener("click", leave);
     at("compute-save").addEventListener("click", saveReceipts);
     at("compute-button").addEventListener("click", () => (isStarted() ? this.#stop() : this.#start()));
     at("compute-limit").addEventListener("change", () => {
@@ -103,7 +101,6 @@ export class ComputeSection {
 
   async #start() {
     this.#failure = "";
-    showText("compute-leave-status", "");
     try {
       if (hasInvitation()) await this.#setAccount(await redeemInvitation(this.#address));
       sessionStorage.setItem(STARTED, "yes");
@@ -117,13 +114,6 @@ export class ComputeSection {
     sessionStorage.removeItem(STARTED);
     this.#failure = failure;
     this.#update();
-  }
-
-  async #leave() {
-    this.#stop(); // further work would cancel the withdrawal
-    await this.#setAccount(await withdraw(this.#signer, this.#payout));
-    if (this.#payout === this.#address) return t("Your pay goes to the key in this browser. Back it up below.");
-    return t("Your pay goes to {address}.", { address: payoutAddress() });
   }
 
   #update() {
@@ -159,10 +149,17 @@ export class ComputeSection {
     return t("Paused at your data limit until {time}. Raise the limit to go on.", { time: moment(seconds) });
   }
 
+  /** Return why the gateway would give this key no work, or "". */
+  #refusal() {
+    if (this.#account?.banned) return t("This device returned a false result, so it gets no more work.");
+    if (this.#account?.invited !== false || hasInvitation()) return "";
+    return t("Only invited devices can compute. Ask the gateway's operator for an invitation link, and open it here.");
+  }
+
   #obstacle() {
     if (this.#account?.trains === false)
       return t("This gateway does not train. Its operator must start it with --stake.");
-    return obstacle(this.#offer);
+    return this.#refusal() || obstacle(this.#offer);
   }
 
   #status() {
@@ -181,6 +178,7 @@ export class ComputeSection {
     const hasHistory = this.#account?.samples > 0 || this.#account?.invited || hasReceipts();
     if (hasWork || isStarted() || hasInvitation() || hasHistory) at("compute").hidden = false;
     at("compute-invitation").hidden = !hasInvitation();
+    at("compute-button").hidden = !isStarted() && Boolean(this.#refusal());
     at("compute-night").hidden = !isStarted();
     at("compute-progress").hidden = this.#job?.stage !== Stage.LOADING;
     at("compute-progress").setAttribute("value", String(this.#job?.progress ?? 0));
