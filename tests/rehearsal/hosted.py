@@ -27,7 +27,6 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.hosting import treasury
-from hydra_node.hosting.clock import LINK_SILENCE_SECONDS
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.protocol.jobs.head import head_of
@@ -183,7 +182,7 @@ class HostedRehearsal(Rehearsal):
             with friends.unplugged(HOST):
                 await asyncio.sleep(CUT_OFF_SECONDS)
             stood_still = await self.lag_of_the_chain() - lag
-            assert stood_still > CUT_OFF_SECONDS - 2 * LINK_SILENCE_SECONDS, f"the clock stood for {stood_still:.0f} s"
+            assert stood_still < CUT_OFF_SECONDS / 2, f"the clock stood for {stood_still:.0f} s"
 
     async def lag_of_the_chain(self) -> float:
         """Return the seconds by which the host's chain is behind the wall clock."""

@@ -1,102 +1,122 @@
-"""The clock of a hosted chain, which stands still while an outage of the host keeps members from their deadlines.
+"""The clock of a hosted chain, which stands still only while the host's process or its validator is down.
 
-Every window and deadline of the contracts is in chain time. So instead of extending each of them after an outage, the
-host lets no time pass during one. The clock resumes from the last block, whatever the machine's own clock says.
+Every window and deadline of the contracts is in chain time. So instead of extending each of them after downtime, the
+host lets no time pass during it. The clock resumes where it stopped, whatever the machine's own clock says. Nothing
+that members do, or fail to do, enters into it: a host that nobody can reach keeps running, and long durations see its
+jobs and campaigns through the night.
+
+On other chains, time passes because empty blocks are mined, and every block stays on disk for good. A hosted chain
+instead publishes its time beside its latest block, and answers calls as of that time. A client that sees a deadline
+pass then sends the transaction that is due, and only that needs a block. The one exception is the draw of a committee,
+whose seed is the hash of a later block.
 """
 
 import time
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
+from hydra_node.chain.bindings.events import DrawRequested
+from hydra_node.chain.events.layouts import layout_of
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.producer import BlockProducer
 
 TICK_SECONDS = 0.05
-MAX_TICK_SECONDS = 2.0
-"""The most that one tick counts. A longer gap means that the machine slept, or was too busy to answer anybody."""
-BUSY_SECONDS = 120
-"""For how long after a transaction there is a block every second. Short waits, such as for a draw, follow one."""
-IDLE_BLOCK_SECONDS = 10
-VALIDATOR_SILENCE_SECONDS = 20.0
-LINK_SILENCE_SECONDS = 7.0
-"""Longer than two of a peer's keepalives, and shorter than the time after which its connection is dropped."""
-MAX_CUT_OFF_SECONDS = 24 * 3600.0
+MAX_TICK_SECONDS = 5.0
+"""The most that one tick counts. A longer gap between two ticks means that the machine was asleep."""
+SEED_BLOCKS = 2
+"""The blocks that must follow a request for a draw: one whose hash is the seed, and one from which it can be read."""
+_TIME_BYTES = 8
 
 
-@dataclass(slots=True)
-class OutageDetector:
-    """Tells from the members' connections whether the host has lost its own. Times are monotonic seconds.
+@dataclass(frozen=True, slots=True)
+class SavedTime:
+    """The file at `path`, from which the clock resumes after a restart. The latest block may be days older.
 
-    A member that stops closes its connections, and homes do not all lose theirs at once. So if members are connected
-    from two or more addresses, and all fall silent together, the fault is the host's, until one is heard again.
+    The file is overwritten in place every second, which takes no free space. It is not flushed to the disk, which would
+    keep a laptop's disk awake, so a power cut may set the clock back by some seconds.
     """
 
-    cut_off_at: float | None = None
+    path: Path
 
-    def is_cut_off(self, now: float, last_heard: Sequence[float]) -> bool:
-        """Update the verdict, given when each other IP address with a connected member was `last_heard`."""
-        if any(now - each < LINK_SILENCE_SECONDS for each in last_heard):
-            self.cut_off_at = None
-        elif self.cut_off_at is None and len(last_heard) >= 2:
-            self.cut_off_at = now
-        return self.cut_off_at is not None and now - self.cut_off_at < MAX_CUT_OFF_SECONDS
+    def read(self) -> int:
+        """Return the saved chain time, or 0 if the file is missing or damaged."""
+        saved = self.path.read_bytes() if self.path.exists() else b""
+        # The time is stored twice, because a damaged one could lie years ahead, and so end every job.
+        first, second = saved[:_TIME_BYTES], saved[_TIME_BYTES:]
+        return int.from_bytes(first) if first == second else 0
+
+    def write(self, chain_time: int) -> None:
+        with self.path.open("r+b" if self.path.exists() else "wb") as file:
+            file.write(2 * chain_time.to_bytes(_TIME_BYTES))
+            file.truncate()
 
 
-def is_block_due(*, ahead: float, since_transaction: float, since_block: float, has_transactions: bool) -> bool:
-    """Return whether to mine now. An idle chain makes few blocks, since each stays on disk for good.
-
-    Args:
-        ahead: Seconds by which the clock is ahead of the latest block.
-        since_transaction: Seconds on that clock since the latest transaction.
-        since_block: Real seconds since the latest block. The treasury's transactions do not wait for the clock.
-        has_transactions: Whether any can be mined.
-    """
-    if has_transactions:
-        return ahead >= 0 or since_block >= 1  # the block may take the clock's next second, but no later one
-    return ahead >= (1 if since_transaction < BUSY_SECONDS else IDLE_BLOCK_SECONDS)
+def awaits_seed(chain: EvmChain) -> bool:
+    """Return whether one of the latest blocks has requested a draw whose seed needs another block."""
+    draw_topic = int.from_bytes(layout_of(DrawRequested).signature)
+    head = chain.head.block_number
+    recent_blocks = chain.used_blocks(head - SEED_BLOCKS + 1, head)
+    logs = [log for block in recent_blocks for receipt in block.receipts for log in receipt.logs]
+    return any(log.topics[0] == draw_topic for log in logs)
 
 
 class PausingProducer(BlockProducer):
-    """Mines blocks by a clock that runs only while `is_paused` returns False, and only while this process does.
+    """Mines the blocks of a hosted chain, by a clock that advances only when `tick` is called.
 
-    Each block is a second later than its parent. So during a pause, only a transaction of the `treasury` makes one.
-    Otherwise, any member could keep the clock running.
+    The ticks come from another thread than the one that mines. Otherwise, the time that a member's expensive
+    transaction takes could not be told from the machine's sleep, and the member could slow the clock down.
+
+    Args:
+        chain: The chain to extend.
+        treasury: The only account whose transactions make a block during a pause. Each block is a second later than
+            its parent, so any other sender could keep the clock running.
+        saved_time: Where the chain's time is kept across restarts.
+        resume_at: The chain time that was last saved there.
+
+    Attributes:
+        is_paused: Whether the clock stands still.
     """
 
-    def __init__(self, chain: EvmChain, is_paused: Callable[[], bool], treasury: bytes) -> None:
+    def __init__(self, chain: EvmChain, treasury: bytes, saved_time: SavedTime, resume_at: int) -> None:
         super().__init__(chain, block_time=1)
-        self._is_paused = is_paused
+        self.is_paused = True
         self._treasury = treasury
-        self._now = float(chain.head.timestamp)
+        self._saved_time = saved_time
+        self._published = resume_at
+        self._now = float(self.chain_time())
+        self._mined_at = 0.0
 
     def now(self) -> float:
         return self._now
 
-    def advance(self, seconds: int) -> int:
-        self._now += seconds
-        return seconds
+    def chain_time(self) -> int:
+        return max(self._published, self.chain.head.timestamp)
+
+    def tick(self, seconds: float) -> None:
+        """Let `seconds` pass, unless the clock is paused."""
+        self.advance(0 if self.is_paused else min(seconds, MAX_TICK_SECONDS))
+
+    def advance(self, seconds: float) -> int:
+        # The treasury's blocks have gone ahead during a pause, and the clock must not wait until it has caught up.
+        self._now = max(self._now + seconds, self.chain.head.timestamp - 1)
+        return round(seconds)
 
     def run(self) -> None:
-        ticked_at = mined_at = time.monotonic()
-        last_transaction = self._now
         while not self._stopped.wait(TICK_SECONDS):
-            elapsed = time.monotonic() - ticked_at
-            ticked_at += elapsed
-            senders = set() if self.pool.is_empty() else {each.sender for each in self._candidates()}
-            if self._is_paused():
-                senders &= {self._treasury}
-            else:
-                self._now += min(elapsed, MAX_TICK_SECONDS)
-            has_transactions = bool(senders)
-            if has_transactions:
-                last_transaction = self._now
-            if is_block_due(
-                ahead=self._now - self.chain.head.timestamp,
-                since_transaction=self._now - last_transaction,
-                since_block=ticked_at - mined_at,
-                has_transactions=has_transactions,
-            ):
-                mined_at = ticked_at
-                with self._building:
-                    self._build()
-                self._now = max(self._now, self.chain.head.timestamp - 1)
+            with self._building:
+                self.mine_if_due(time.monotonic())
+
+    def mine_if_due(self, monotonic_time: float) -> None:
+        """Mine a block if a transaction or a draw needs one, and otherwise only publish the time."""
+        senders = set() if self.pool.is_empty() else {each.sender for each in self._candidates()}
+        needs_block = self._treasury in senders if self.is_paused else bool(senders) or awaits_seed(self.chain)
+        if needs_block:
+            # A block may take the clock's next second, but no later one. Otherwise, many blocks would speed it up.
+            # The treasury's blocks cannot wait for a clock that is paused, so they go by real time.
+            if self._now >= self.chain_time() or monotonic_time - self._mined_at >= 1:
+                self._mined_at = monotonic_time
+                self._build()
+        elif int(self._now) > self.chain_time():
+            now = int(self._now)
+            self._saved_time.write(now)  # first, so that no member has seen a later time than a restart resumes from
+            self._published = now

@@ -4,7 +4,7 @@ host.key          the host's peer key, from which its other keys and all members
 settings.json     its `HostOptions`
 members.json      members and invitations
 translation.json  the page's words, unless they are English
-chain/            the chain's database
+chain/            the chain's database and time
 deployment.json   the contracts' addresses
 validator/ page/  the homes of the services
 run/              logs, locks and the record of the process, which no backup needs

@@ -27,7 +27,7 @@ from hydra_node.gateway.translation import Translation
 from hydra_node.hosting import backup, contributions, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, MemberBook
-from hydra_node.hosting.operator_api import ClockStop, HostState
+from hydra_node.hosting.operator_api import HostState
 from hydra_node.hosting.treasury import OPERATOR, Treasury
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
@@ -46,11 +46,7 @@ DEFAULT_CREDITS = 20_000
 """Half for a volunteer's stake, and half for five jobs with the default reward."""
 MAX_CREDITS = 1_000_000  # so that the most members cannot empty the treasury
 START_SECONDS = 600.0
-_PAUSE_WORDING = {
-    ClockStop.NO_VALIDATOR: "the chain's clock stands still until the validator is back",
-    ClockStop.CUT_OFF: "the chain's clock stands still, because all members fell silent at once; check this machine's "
-    "internet connection, or restart the host if that is well",
-}
+_PAUSE_WORDING = "the chain's clock stands still until the validator is back"
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +184,7 @@ class HostedNetwork:
         pid = self._require_running()
         state = self._state()
         found = state.reach or reach.HostReach((), "not checked yet")
-        problems = [found.problem, _PAUSE_WORDING[state.pause] if state.pause else "", *state.failures]
+        problems = [found.problem, _PAUSE_WORDING if state.is_paused else "", *state.failures]
         problems += [
             f"{name} sends so many requests or transactions that the host slows them down" for name in state.slowed
         ]
@@ -372,7 +368,7 @@ class HostedNetwork:
                 return None
             if state.failures:
                 raise HydraError(state.failures[0])
-            return state if state.reach and not state.waiting_for and not state.pause else None
+            return state if state.reach and not state.waiting_for and not state.is_paused else None
 
         if record := supervisor.find(folder.record_file, str):
             if not record.details and (state := ready()):

@@ -1,7 +1,5 @@
 """The JSON-RPC methods with which the owner's commands control a running host. No member can call them."""
 
-from enum import StrEnum, auto
-
 import msgspec
 
 from hydra_node.hosting.members import HostService
@@ -19,19 +17,12 @@ REVOKE = "hydra_revoke"
 """Takes an invitation's number."""
 
 
-class ClockStop(StrEnum):
-    """Why the chain's clock stands still."""
-
-    NO_VALIDATOR = auto()
-    CUT_OFF = auto()
-
-
 class HostState(msgspec.Struct, frozen=True, kw_only=True):
     """What only the running process knows.
 
     Attributes:
         reach: Where members can connect from, once the host has looked.
-        pause: Why the chain's clock stands still, if it does.
+        is_paused: Whether the chain's clock stands still, because the validator is down.
         waiting_for: The services that are not ready.
         failures: Why any of them has exited.
         online: The names of the members that are connected.
@@ -39,7 +30,7 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     reach: HostReach | None
-    pause: ClockStop | None
+    is_paused: bool
     waiting_for: tuple[HostService, ...]
     failures: tuple[str, ...]
     online: tuple[str, ...]

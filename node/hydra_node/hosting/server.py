@@ -23,16 +23,16 @@ from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.hosting import reach, services, treasury
-from hydra_node.hosting.clock import VALIDATOR_SILENCE_SECONDS, OutageDetector, PausingProducer
+from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Methods
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
-from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, ClockStop, HostState
+from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, HostState
 from hydra_node.hosting.reach import Surroundings
 from hydra_node.hosting.services import ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
-from hydra_node.p2p.address import ANY_IPV4, is_dualstack, is_loopback, is_public, local_hosts
+from hydra_node.p2p.address import ANY_IPV4, is_dualstack, is_public, local_hosts
 from hydra_node.p2p.admission import MemberFilter, Membership
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
@@ -44,7 +44,10 @@ log = logging.getLogger(__name__)
 RELAY_SPEED = 100e6
 """Bytes per second. Only members can use the relay, and it may be their only way to the validator."""
 ONLINE_SECONDS = 30.0
-WATCH_SECONDS = 0.5
+VALIDATOR_SILENCE_SECONDS = 20.0
+"""A validator that runs asks for the chain's news every few seconds. After this long without a request, it is down."""
+VALIDATOR_HUNG_SECONDS = 100.0
+"""How long a validator may be down without exiting, before the host restarts it."""
 SURVEY_SECONDS = 120.0
 
 
@@ -59,6 +62,8 @@ async def run(folder: HostFolder) -> None:
         chain = EvmChain.open(
             database, HOSTED_CHAIN, int(time.time()), {treasury.account_of(folder): treasury.TREASURY_WEI}
         )
+        saved_time = SavedTime(folder.path / "chain" / "time")
+        producer = PausingProducer(chain, treasury.account_of(folder), saved_time, saved_time.read())
 
         # 2. Open the port, at which the host's peer relays for members.
         listen = reach.listen_host(options, "::" if is_dualstack("::") else ANY_IPV4)
@@ -66,12 +71,12 @@ async def run(folder: HostFolder) -> None:
         node = await stack.enter_async_context(PeerNode.start(identity, listen, options.port, options=peer_options))
 
         # 3. Serve the chain at the same port.
-        host = RunningHost(folder, chain, node, MemberBook.load(folder.members_file))
+        host = RunningHost(folder, producer, node, MemberBook.load(folder.members_file))
         stack.push_async_callback(host.endpoint.close)
         node.transport.share_port(greeting.PROTOCOL, host.endpoint.authenticate)
 
         # 4. Mine, deploy the contracts, and run the validator and the page. A failure of any part ends all.
-        await race(host.run_services(), host.watch_surroundings(), host.watch_for_outages(), _mine(host.producer))
+        await race(host.run_services(), host.watch_surroundings(), host.keep_time(), _mine(producer))
 
 
 async def _mine(producer: PausingProducer) -> None:
@@ -86,9 +91,9 @@ async def _mine(producer: PausingProducer) -> None:
 class RunningHost:
     """The state of a running host: who is admitted, whether its clock runs, and how far it has started."""
 
-    def __init__(self, folder: HostFolder, chain: EvmChain, node: PeerNode, book: MemberBook) -> None:
+    def __init__(self, folder: HostFolder, producer: PausingProducer, node: PeerNode, book: MemberBook) -> None:
         assert node.admission is not None
-        self.producer = PausingProducer(chain, lambda: self._pause is not None, treasury.account_of(folder))
+        self.producer = producer
         self.endpoint = ChainEndpoint(self._admit, self._new_caller)
         self._folder = folder
         self._options = folder.options()
@@ -99,7 +104,6 @@ class RunningHost:
         self._services = {service: ServiceProcess(folder, service) for service in HostService}
         self._trusted_api = EthApi(self.producer)
         self._member_api = EthApi(self.producer, MAX_GAS)
-        self._pause: ClockStop | None = ClockStop.NO_VALIDATOR
         self._surroundings: Surroundings | None = None
         self._was_reached = False
         self._contracts: tuple[Treasury, Deployment] | None = None
@@ -124,35 +128,32 @@ class RunningHost:
         """Keep the router's port open, and notice a new address."""
         while True:
             self._surroundings = await reach.survey(self._options, self._node.peer_id, self._node.reachability.mapping)
+            self._was_reached |= self._has_member_from_the_internet()
             await asyncio.sleep(SURVEY_SECONDS)
 
-    async def watch_for_outages(self) -> None:
-        """Stop the chain's clock while the validator is away, or the host is cut off from its members."""
-        detector = OutageDetector()
-        validator_key = self._services[HostService.VALIDATOR].member_key
+    async def keep_time(self) -> None:
+        """Advance the chain's clock, except while the validator is down. Restart a validator that hangs."""
+        validator = self._services[HostService.VALIDATOR]
+        validator_key = validator.member_key
+        ticked_at = time.monotonic()
+        silent_ticks = 0  # and not seconds, so that a night's sleep does not count as silence
         while True:
+            await asyncio.sleep(TICK_SECONDS)
             now = time.monotonic()
-            validator = self.endpoint.callers.get(validator_key)
-            pause = None
-            if detector.is_cut_off(now, self._hear_remote_members()):
-                pause = ClockStop.CUT_OFF
-            elif validator is None or now - validator.heard_at > VALIDATOR_SILENCE_SECONDS:
-                pause = ClockStop.NO_VALIDATOR
-            if pause != self._pause:
-                log.info("the clock %s", f"stands still: {pause}" if pause else "runs")
-            self._pause = pause
-            await asyncio.sleep(WATCH_SECONDS)
+            caller = self.endpoint.callers.get(validator_key)
+            is_down = caller is None or now - caller.heard_at > VALIDATOR_SILENCE_SECONDS
+            if is_down != self.producer.is_paused:
+                log.info("the clock %s", "stands still until the validator is back" if is_down else "runs")
+            self.producer.is_paused = is_down
+            self.producer.tick(now - ticked_at)
+            ticked_at = now
+            silent_ticks = silent_ticks + 1 if is_down and validator.is_ready else 0
+            validator.is_hung = silent_ticks * TICK_SECONDS > VALIDATOR_HUNG_SECONDS
 
-    def _hear_remote_members(self) -> list[float]:
-        """Return when each other IP address from which a member is connected last sent anything."""
-        heard: dict[str, float] = {}
-        own_hosts = local_hosts(ANY_IPV4)
-        for peer_id in self._node.peers:
-            connection = self._node.transport.connection(peer_id)
-            if connection and connection.host not in ("", *own_hosts) and not is_loopback(connection.host):
-                heard[connection.host] = max(heard.get(connection.host, 0.0), connection.last_received)
-                self._was_reached |= is_public(connection.host) and not connection.dialed
-        return list(heard.values())
+    def _has_member_from_the_internet(self) -> bool:
+        connections = filter(None, map(self._node.transport.connection, self._node.peers))
+        callers = {each.host for each in connections if each.host and not each.dialed}
+        return any(map(is_public, callers - set(local_hosts(ANY_IPV4))))
 
     # Callers
 
@@ -243,10 +244,11 @@ class RunningHost:
         online = {key for key, caller in callers.items() if now - caller.heard_at < ONLINE_SECONDS}
         online |= {member for peer in self._node.peers if (member := self._admission.member_of(peer))}
         slowed = {key for key, caller in callers.items() if caller.budget and caller.budget.is_used_up(now)}
+        self._was_reached |= self._has_member_from_the_internet()
         found = self._surroundings
         return HostState(
             reach=reach.assess(self._options, found, was_reached=self._was_reached) if found else None,
-            pause=self._pause,
+            is_paused=self.producer.is_paused,
             waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
             failures=tuple(each.failure for each in self._services.values() if each.failure),
             online=tuple(member.name for member in self._book.current if member.key in online),

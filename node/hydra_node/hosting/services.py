@@ -31,12 +31,14 @@ class ServiceProcess:
 
     Attributes:
         is_ready: Whether it runs, and has said that it can work.
+        is_hung: Set by the host to have a process restarted that runs but no longer works.
         failure: Why it has last exited, until it is ready again.
     """
 
     folder: HostFolder
     service: HostService
     is_ready: bool = False
+    is_hung: bool = False
     failure: str = ""
 
     @property
@@ -78,8 +80,8 @@ class ServiceProcess:
             pause = min(2 * pause, MAX_RETRY_SECONDS)
 
     async def _watch(self, child: supervisor.Child) -> None:
-        """Return when the process has exited."""
-        while child.process.poll() is None:
+        """Return when the process has exited, or hangs."""
+        while child.process.poll() is None and not self.is_hung:
             if not self.is_ready and any(
                 each.get("event") == _READY_EVENT[self.service] for each in child.new_events()
             ):

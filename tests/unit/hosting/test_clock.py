@@ -1,99 +1,156 @@
-"""No time passes on a hosted chain while its host is away."""
+"""A hosted chain keeps time without blocks, and no time passes on it while its host is down."""
 
-import itertools
 import time
-from collections.abc import Callable, Iterable
-from types import SimpleNamespace
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from eth_utils.address import to_canonical_address
 
+from hydra_node.chain.bindings.events import DrawRequested
+from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import clock as chain_clock
-from hydra_node.devnet.embedded.api import decode_transaction
+from hydra_node.chain.rpc.schema import time_at
+from hydra_node.devnet.embedded.api import EthApi, decode_transaction
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase
+from hydra_node.devnet.jsonrpc import SimulatedCall
 from hydra_node.hosting import clock
-from hydra_node.hosting.clock import OutageDetector, PausingProducer
+from hydra_node.hosting.clock import PausingProducer, SavedTime
 from hydra_node.hosting.member_api import MemberBudget
 
 NIGHT = 8 * 3600
 TREASURY, MEMBER = Account.create(), Account.create()
 FUNDS = {to_canonical_address(each.address): 10**18 for each in (TREASURY, MEMBER)}
-Run = Callable[..., EvmChain]
+RETURN_TIMESTAMP = bytes.fromhex("42 5f 52 6020 5f f3")
+LOG_A_DRAW = b"\x7f" + layout_of(DrawRequested).signature + bytes.fromhex("5f5fa1")
+
+
+@dataclass
+class Machine:
+    """A host's producer in virtual time, on a chain whose first block is a night old."""
+
+    producer: PausingProducer
+    monotonic_time: float = 1000.0
+
+    @classmethod
+    def start(cls, folder: Path, chain: EvmChain | None = None) -> "Machine":
+        chain = chain or EvmChain.open(ChainDatabase.open(None), HOSTED_CHAIN, int(time.time()) - NIGHT, FUNDS)
+        saved = SavedTime(folder / "time")
+        producer = PausingProducer(chain, to_canonical_address(TREASURY.address), saved, saved.read())
+        producer.is_paused = False
+        return cls(producer)
+
+    def run(self, gaps: Iterable[float]) -> None:
+        for gap in gaps:
+            self.monotonic_time += gap
+            self.producer.tick(gap)
+            self.producer.mine_if_due(self.monotonic_time)
+
+    def send(self, sender: LocalAccount, code: bytes = b"") -> None:
+        chain = self.producer.chain
+        account = to_canonical_address(sender.address)
+        nonce = self.producer.pool.next_nonce(account, chain.state(chain.head).get_nonce(account))
+        fields = {"data": code, "gas": 100_000, "gasPrice": 10**9, "nonce": nonce, "chainId": HOSTED_CHAIN}
+        self.producer.submit(decode_transaction(sender.sign_transaction(fields).raw_transaction))
+
+    @property
+    def blocks(self) -> int:
+        return self.producer.chain.head.block_number
+
+    @property
+    def seconds_passed(self) -> int:
+        """As a member sees them."""
+        find_block = EthApi(self.producer).methods()["eth_getBlockByNumber"]
+        return time_at(find_block("latest")) - time_at(find_block(0))
 
 
 @pytest.fixture
-def run(monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Run a producer for ticks that are so many seconds apart, on a chain whose last block is a night old."""
-
-    def run(gaps: Iterable[float], *, is_paused: bool = False, sender: LocalAccount | None = None) -> EvmChain:
-        chain = EvmChain.open(ChainDatabase.open(None), HOSTED_CHAIN, int(time.time()) - NIGHT, FUNDS)
-        producer = PausingProducer(chain, lambda: is_paused, to_canonical_address(TREASURY.address))
-        if sender:
-            transfer = {"to": sender.address, "gas": 21_000, "gasPrice": 10**9, "nonce": 0, "chainId": HOSTED_CHAIN}
-            producer.submit(decode_transaction(sender.sign_transaction(transfer).raw_transaction))
-        now = [0.0]
-        moments = itertools.accumulate(gaps)
-
-        def wait(_seconds: float) -> bool:
-            now[0] = next(moments, -1)
-            return now[0] < 0
-
-        monkeypatch.setattr(clock, "time", SimpleNamespace(monotonic=lambda: now[0]))
-        monkeypatch.setattr(producer._stopped, "wait", wait)
-        producer.run()
-        return chain
-
-    return run
+def machine(tmp_path: Path) -> Machine:
+    return Machine.start(tmp_path)
 
 
-def seconds_passed(chain: EvmChain) -> int:
-    return chain.head.timestamp - chain.block(0).header.timestamp
+def test_neither_a_night_switched_off_nor_one_asleep_counts(machine: Machine) -> None:
+    machine.run([1] * 10)
+    assert machine.seconds_passed == 10
+    machine.run([NIGHT])
+    assert machine.seconds_passed == 10 + clock.MAX_TICK_SECONDS
 
 
-def test_neither_a_night_switched_off_nor_one_asleep_counts(run: Run) -> None:
-    assert seconds_passed(run([1] * 10)) == 10
-    assert seconds_passed(run([*[1] * 5, NIGHT, *[1] * 5])) == 10 + clock.MAX_TICK_SECONDS
-    assert seconds_passed(run([1] * 10, is_paused=True)) == 0
+def test_transactions_are_mined_at_once_but_do_not_speed_up_the_clock(machine: Machine) -> None:
+    machine.send(MEMBER)
+    machine.run([0.125])
+    assert machine.blocks == 1
+    for _ in range(79):
+        machine.send(MEMBER)
+        machine.run([0.125])
+    assert machine.seconds_passed in (10, 11)
 
 
-def test_a_transaction_is_mined_at_once_but_does_not_speed_up_the_clock(run: Run) -> None:
-    assert seconds_passed(run([0.05], sender=MEMBER)) == 1
-    assert seconds_passed(run([0.125] * 80, sender=MEMBER)) == 10
+def test_no_member_can_move_a_stopped_clock(machine: Machine) -> None:
+    machine.producer.is_paused = True
+    machine.send(MEMBER)
+    machine.run([1] * 10)
+    assert machine.seconds_passed == 0
+    machine.send(TREASURY)
+    machine.run([1] * 10)
+    assert machine.seconds_passed == 1
 
 
-def test_no_member_can_move_a_stopped_clock(run: Run) -> None:
-    assert seconds_passed(run([1] * 10, is_paused=True, sender=MEMBER)) == 0
-    assert seconds_passed(run([1] * 10, is_paused=True, sender=TREASURY)) == 1
+def test_an_idle_chain_keeps_time_without_blocks_even_across_a_restart(machine: Machine, tmp_path: Path) -> None:
+    machine.run([4] * 900)
+    assert (machine.seconds_passed, machine.blocks) == (3600, 0)
+    restarted = Machine.start(tmp_path, machine.producer.chain)
+    restarted.run([1])
+    assert restarted.seconds_passed == 3601
+
+
+def test_a_damaged_time_ends_no_job(machine: Machine, tmp_path: Path) -> None:
+    machine.run([1])
+    file = tmp_path / "time"
+    file.write_bytes(b"\0\0\1" + file.read_bytes()[3:])
+    assert Machine.start(tmp_path, machine.producer.chain).seconds_passed == 0
+
+
+def test_calls_see_a_deadline_pass_without_a_block(machine: Machine) -> None:
+    call = EthApi(machine.producer).methods()["eth_call"]
+    message = SimulatedCall.decode({"data": f"0x{RETURN_TIMESTAMP.hex()}"})
+    before = int(call(message), 16)
+    machine.run([1] * 30)
+    assert int(call(message), 16) == before + 30
+
+
+def test_a_block_is_later_than_any_time_that_a_member_has_seen(machine: Machine) -> None:
+    """A validator that has seen a campaign close must not find a later commitment to it."""
+    machine.run([1] * 30)
+    seen = machine.producer.chain_time()
+    machine.send(MEMBER)
+    machine.run([0.125])
+    assert machine.producer.chain.head.timestamp == seen + 1
+
+
+def test_only_a_draw_gets_empty_blocks(machine: Machine, tmp_path: Path) -> None:
+    machine.send(MEMBER)
+    machine.run([1] * 10)
+    assert machine.blocks == 1
+    machine.send(MEMBER, LOG_A_DRAW)
+    machine.run([1])
+    restarted = Machine.start(tmp_path, machine.producer.chain)
+    restarted.run([1] * 10)
+    assert restarted.blocks == 2 + clock.SEED_BLOCKS
 
 
 def test_deadlines_are_shown_at_the_time_when_they_will_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain_clock._Display, "lag_seconds", 0)
     deadline = 1_800_000_000
     after_a_night = chain_clock.format_timestamp(deadline + NIGHT)
-    for lag in (NIGHT, NIGHT + clock.IDLE_BLOCK_SECONDS):
+    for lag in (NIGHT, NIGHT + 10):
         chain_clock.show_dates_later_by(lag)
         assert chain_clock.format_timestamp(deadline) == after_a_night
-
-
-def test_an_idle_chain_keeps_time_with_few_blocks(run: Run) -> None:
-    chain = run([2] * 200)
-    assert 400 - clock.IDLE_BLOCK_SECONDS < seconds_passed(chain) <= 400
-    assert chain.head.block_number <= clock.BUSY_SECONDS / 2 + 400 / clock.IDLE_BLOCK_SECONDS
-
-
-def test_the_host_is_cut_off_only_if_several_members_fall_silent_together() -> None:
-    detector = OutageDetector()
-    assert not detector.is_cut_off(100, [99, 90])
-    assert not detector.is_cut_off(110, [99]), "the last member has closed its laptop"
-    assert not detector.is_cut_off(120, [])
-    assert detector.is_cut_off(208, [200, 199])
-    assert detector.is_cut_off(200 + NIGHT, []), "their connections have timed out"
-    assert not detector.is_cut_off(201 + NIGHT, [201 + NIGHT])
-    assert detector.is_cut_off(2 * NIGHT, [0, 0]) and not detector.is_cut_off(2 * NIGHT + clock.MAX_CUT_OFF_SECONDS, [])
 
 
 def test_a_flood_gets_only_its_share_of_the_hosts_time() -> None:

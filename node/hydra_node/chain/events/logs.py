@@ -28,7 +28,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.layouts import layouts_in
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
-from hydra_node.chain.rpc.schema import to_int
+from hydra_node.chain.rpc.schema import time_at, to_int
 from hydra_node.errors import HydraError
 
 RECENT_BLOCKS = 1_024
@@ -171,7 +171,10 @@ class LogRange:
 
 
 class Tip(NamedTuple):
-    """The latest block. Hashes are in hex, and `may_have_logs` is false only if its header rules them out."""
+    """The latest block, with the chain time as its `timestamp`.
+
+    Hashes are in hex, and `may_have_logs` is false only if the block's header rules logs out.
+    """
 
     number: int
     hash: str
@@ -259,7 +262,7 @@ class EventLog:
     def tip(self) -> Tip:
         """Return the latest block."""
         block = self._rpc.request("eth_getBlockByNumber", "latest", False)
-        number, timestamp = to_int(block["number"]), to_int(block["timestamp"])
+        number, timestamp = to_int(block["number"]), time_at(block)
         return Tip(number, block["hash"].lower(), timestamp, block.get("parentHash") or "", _may_have_logs(block))
 
     def glance(self, first: int, last: int) -> list[LogRecord] | None:

@@ -84,7 +84,7 @@ class EventStore(EventIndex):
 
     Attributes:
         head: The number of the latest block that was read, or -1.
-        now: The timestamp of that block, or 0. It is set last, so whoever has read it finds the events up to it.
+        now: The chain time at that read, or 0. It is set last, so whoever has read it finds the events up to it.
     """
 
     def __init__(

@@ -1,14 +1,18 @@
-"""Chain time: the latest block's timestamp. On-chain deadlines are never compared with the wall clock."""
+"""Chain time: the latest block's timestamp, or the time that a host publishes beside that block.
+
+On-chain deadlines are never compared with the wall clock.
+"""
 
 import asyncio
 import time
 from datetime import UTC, datetime
 
 from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.schema import time_at
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.2
-_LAG_TOLERANCE_SECONDS = 30  # a shown date must not change with the age of an idle host's latest block
+_LAG_TOLERANCE_SECONDS = 30  # a shown date must not change with the delay of an answer
 
 
 class _Display:
@@ -20,8 +24,8 @@ class ChainTimeNotReachedError(HydraError):
 
 
 def chain_time(rpc: Rpc) -> int:
-    """Return the latest block's timestamp, in seconds."""
-    return rpc.w3.eth.get_block("latest")["timestamp"]
+    """Return the chain time, in seconds."""
+    return time_at(rpc.request("eth_getBlockByNumber", "latest", False))
 
 
 async def wait_until(rpc: Rpc, timestamp: int, timeout: float) -> int:

@@ -4,6 +4,7 @@ web3.py converts every field of a result and raises built-in exceptions for any 
 could have failed over. Results are therefore validated on arrival, and web3.py sees only the validated fields.
 """
 
+from collections.abc import Mapping
 from typing import Annotated, Any, NotRequired, TypedDict
 
 import msgspec
@@ -19,6 +20,7 @@ class _Block(TypedDict):
     hash: _Hash
     parentHash: NotRequired[_Hash]
     timestamp: _Quantity
+    chainTime: NotRequired[_Quantity]
     baseFeePerGas: NotRequired[_Quantity]
 
 
@@ -126,6 +128,11 @@ def _is_about(method: str, subject: Any, result: Any) -> bool:
 def parse_full_block(result: Any) -> FullBlock | None:
     """Parse a block that was requested with its transactions."""
     return msgspec.convert(result, FullBlock) if result and result.get("hash") else None
+
+
+def time_at(latest_block: Mapping[str, Any]) -> int:
+    """Return the chain time, given the latest block as raw JSON. On a hosted chain, that block may be much older."""
+    return to_int(latest_block.get("chainTime") or latest_block["timestamp"])
 
 
 def to_int(quantity: str | int) -> int:

@@ -1,6 +1,7 @@
 """The JSON-RPC methods of the embedded chain. They run in several threads.
 
-Blocks, transactions, receipts and logs have only the fields that Hydra and wallets read.
+Blocks, transactions, receipts and logs have only the fields that Hydra and wallets read. The latest block also has the
+field `chainTime`, which runs ahead of its timestamp while a hosted chain has no reason to mine.
 """
 
 import asyncio
@@ -194,6 +195,13 @@ BlockTag = Annotated[str | int, _block_tag]
 """A block's number, or one of the names of the head."""
 
 
+class _Moment(NamedTuple):
+    """The number of a block, and the chain time if that block is the head. For any other block, the time is 0."""
+
+    block: int
+    time: int
+
+
 class EthApi:
     """The part of Ethereum's JSON-RPC API that Hydra and wallets use, and two methods that skip time.
 
@@ -242,10 +250,10 @@ class EthApi:
         return hex(self._producer.pool.next_nonce(account, nonce) if tag == "pending" else nonce)
 
     def _call(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
-        return f"0x{self._cached_simulation(message, self._number(tag)).output.hex()}"
+        return f"0x{self._cached_simulation(message, self._moment(tag)).output.hex()}"
 
-    def _simulate(self, message: SimulatedCall, number: int) -> Simulation:
-        return simulate(self._state(number), message, self._max_gas)
+    def _simulate(self, message: SimulatedCall, moment: _Moment) -> Simulation:
+        return simulate(self._state(*moment), message, self._max_gas)
 
     async def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
         # Estimates that share the GIL all end late. While a job's settlement is late, ever more participants try to
@@ -255,9 +263,9 @@ class EthApi:
 
     def estimate_gas(self, message: SimulatedCall, tag: BlockTag) -> str:
         """Answer `eth_estimateGas` in this thread, without waiting for other estimates."""
-        number = self._number(tag)
-        simulation = self._cached_simulation(message, number)  # a sender has usually just made the same call
-        return hex(estimate(self._state(number), message, simulation, self._max_gas))
+        moment = self._moment(tag)
+        simulation = self._cached_simulation(message, moment)  # a sender has usually just made the same call
+        return hex(estimate(self._state(*moment), message, simulation, self._max_gas))
 
     def _send(self, raw: Data) -> str:
         return self.submit(decode_transaction(raw))
@@ -298,8 +306,11 @@ class EthApi:
         return None if mined is None else receipt_view(*mined)
 
     def _block_by_number(self, tag: BlockTag, full: bool = False) -> Json | None:
-        block = self._chain.block(self._number(tag))
-        return None if block is None else block_view(block, full=full)
+        moment = self._moment(tag)
+        block = self._chain.block(moment.block)
+        if block is None:
+            return None
+        return block_view(block, full=full) | {"chainTime": hex(max(moment.time, block.header.timestamp))}
 
     def _block_by_hash(self, block_hash: Hash, full: bool = False) -> Json | None:
         block = self._chain.find_block(block_hash)
@@ -329,11 +340,16 @@ class EthApi:
     def _number(self, tag: BlockTag) -> int:
         return tag if isinstance(tag, int) else self._chain.head.block_number
 
-    def _state(self, tag: BlockTag) -> StateAPI:
+    def _moment(self, tag: BlockTag) -> _Moment:
+        # The time is read before the head, so that a client never misses a block that is older than the time.
+        time = 0 if isinstance(tag, int) else self._producer.chain_time()
+        return _Moment(self._number(tag), time)
+
+    def _state(self, tag: BlockTag, at_time: int = 0) -> StateAPI:
         block = self._chain.block(self._number(tag))
         if block is None:
             raise RefusalError(f"header not found: block {tag}")
-        return self._chain.state(block.header)
+        return self._chain.state(block.header, at_time)
 
 
 def _min_gas(transaction: SignedTransactionAPI) -> int:

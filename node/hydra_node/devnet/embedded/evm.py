@@ -110,11 +110,15 @@ class EvmChain:
         block = self.block(number)
         return None if block is None else (block, index)
 
-    def state(self, header: BlockHeaderAPI) -> StateAPI:
-        """Return a scratch copy of the state after a block, in which calls pay no base fee."""
+    def state(self, header: BlockHeaderAPI, at_time: int = 0) -> StateAPI:
+        """Return a scratch copy of the state after a block, in which calls pay no base fee.
+
+        Calls run at the block's timestamp, or at the chain time `at_time` if that is later.
+        """
+        context = header.copy(base_fee_per_gas=0, timestamp=max(header.timestamp, at_time))
         blocks = self._chain.chaindb
         ancestors = PragueVM.get_prev_hashes(header.parent_hash, blocks) or ()
-        return PragueVM.build_state(blocks.db, header.copy(base_fee_per_gas=0), ChainContext(self.chain_id), ancestors)
+        return PragueVM.build_state(blocks.db, context, ChainContext(self.chain_id), ancestors)
 
     def build(self, candidates: Sequence[SignedTransactionAPI], timestamp: int, budget: float) -> set[bytes]:
         """Execute candidates in order, seal a block, commit it, and make it the head.

@@ -101,6 +101,10 @@ class BlockProducer:
         """Return the wall clock plus the seconds that have been skipped."""
         return time.time() + self._offset
 
+    def chain_time(self) -> int:
+        """Return the time up to which the chain is complete: no block that is yet to come has an earlier timestamp."""
+        return self.chain.head.timestamp
+
     def run(self) -> None:
         """Mine a block in every interval, until `stop` is called."""
         if not self._block_time:
@@ -140,7 +144,7 @@ class BlockProducer:
         return self.pool.executable(self.chain.state(self.chain.head).get_nonce)
 
     def _build(self) -> None:
-        timestamp = max(int(self.now()), self.chain.head.timestamp + self._MIN_GAP_SECONDS)
+        timestamp = max(int(self.now()), self.chain_time() + self._MIN_GAP_SECONDS)
         budget = _BUILDING_SHARE * max(self._block_time, 1)
         self.pool.discard(self.chain.build(self._candidates(), timestamp, budget))
 
