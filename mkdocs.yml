@@ -76,6 +76,7 @@ nav:
       - reference/cli.md
       - reference/api.md
       - reference/configuration.md
+      - reference/job-file.md
       - reference/endpoints.md
       - reference/rehearsal.md
       - reference/data-formats.md

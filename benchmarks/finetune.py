@@ -2,7 +2,7 @@
 
     python -m benchmarks.finetune --model MODEL --data PATH [--speed | --trainer] [--json OUT] [--minutes N] [OPTIONS]
 
-OPTIONS are those of `job create`.
+OPTIONS are those of `job create`, which include `--file` for the keys of a job file.
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
 a cheating trainer and two validators, with mixed instruction sets and thread counts. The cheat flips one bit of each
@@ -43,7 +43,7 @@ from rich.console import Console
 from benchmarks.support import result, trainer_cost
 from benchmarks.support.stopwatch import Stopwatch
 from examples.demo import program, workspace
-from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
+from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome
 from examples.demo.screen import Screen
 from harness import finetune_job
 from harness.job_data import JobData, export
@@ -105,7 +105,7 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
             speed = (await cluster.event(SPONSOR, "plan"))["samples_per_s"] * (len(HONEST) - 1)
             limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
             cluster.trainers = [replace(node, arguments=(*node.arguments, limit)) for node in cluster.trainers]
-        await cluster.open_job(*with_defaults(options, f"--audit-rate={AUDIT_RATE}"))
+        await cluster.open_job(*options, audit_rate=AUDIT_RATE)
 
         def has_worked_without_cheat() -> bool:
             step = cluster[KILLED.name].last("step")
@@ -144,7 +144,7 @@ def measure_trainer(folder: Path, model: str, data: str, given: Sequence[str], r
 
 
 def measure_job(folder: Path, arguments: argparse.Namespace, given: Sequence[str], report: Report) -> None:
-    _, options = finetune_job.model_options(arguments.model, given, report.note, full=not arguments.speed)
+    _, options = finetune_job.model_options(folder, arguments.model, given, report.note, full=not arguments.speed)
     options = ["--data", arguments.data, *options]
     if arguments.speed:
         torch.set_num_threads(1)

@@ -1,6 +1,6 @@
 """One real browser beside a one-core gateway, in a paid job: `python -m benchmarks.gateway_job [--json PATH]`.
 
-The job is what `job create --browsers --min-trainers 1` makes of MiniLM and the support requests, on a private devnet.
+The job is what `job create` plans for browsers and one trainer from MiniLM and the support requests, on a devnet.
 The gateway has one core, and an invited Chromium another; the validator and the chain use what they leave. Chromium
 works over loopback until half of the remaining steps are done, and then closes. Needs Linux and two idle cores.
 
@@ -68,7 +68,7 @@ async def measure(folder: Path, arguments: argparse.Namespace) -> dict[str, floa
         await cluster.spawn(gateway, NODE, "gateway", "--web=127.0.0.1:0", "--stake", STAKE, "--yes")
         job = (f"--model={arguments.model}", f"--data={arguments.data}", f"--steps={arguments.steps}")
         # With a lower stake, certificates would wait for the replays of a validator that has no core of its own.
-        await cluster.open_job(*job, "--browsers", "--min-trainers=1", "--reward=100 HYDRA", "--min-stake=600")
+        await cluster.open_job(*job, "--min-trainers=1", "--reward=100 HYDRA", "--min-stake=600", browsers=True)
         link = await invitation_link(cluster, gateway)
 
         os.sched_setaffinity(0, {max(cores)})  # which Chromium inherits

@@ -60,7 +60,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-import tomlkit
 from rich.console import Console
 
 from benchmarks.allreduce import run
@@ -70,7 +69,7 @@ from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilization import StepTime, Work, step_time, utilization
 from benchmarks.workers import WORKERS
 from examples.demo import workspace
-from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
+from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults, with_keys
 from examples.demo.program import run as run_until_interrupted
 from examples.demo.screen import Screen
 from harness.data import PLAYS, SUPPORT_REQUESTS, find
@@ -192,25 +191,24 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
     options = {
         "seed": arguments.seed,
         "min-trainers": COUNT,
-        "links": "home",
-        "local-steps": inner,
         "batch": arguments.batch or SCHEDULES[case][1],
         "steps": inner * arguments.outer_steps,
-        "lr": 2e-3,
     }
+    keys = {"local_steps": inner, "lr": 2e-3}
     if case == "lora":
         options |= {"model": arguments.model, "data": arguments.data, "lora": LORA_RANK}
     else:
-        model, data, job_file = folder / "gpt", folder / "text.jsonl", folder / "job.toml"
+        model, data = folder / "gpt", folder / "text.jsonl"
         model.mkdir()
         (model / "config.json").write_text(json.dumps(GPT))
         data.write_text(json.dumps({"text": arguments.text.read_text(encoding="utf-8")}))
         slowest = int(min(link.rate for link in TRAINERS))
         overrides = {"min_link_speed": slowest}
-        job_file.write_text(tomlkit.dumps({"spec": overrides | arguments.spec}))
-        options |= {"model": model, "data": data, "file": job_file, "validation-split": 0.05}
+        keys |= {"spec": overrides | arguments.spec, "validation_split": 0.05}
+        options |= {"model": model, "data": data}
     given = arguments.create if case == "lora" else []
-    return with_defaults(given, *(f"--{name}={value}" for name, value in options.items()))
+    flags = with_defaults(given, *(f"--{name}={value}" for name, value in options.items()))
+    return with_keys(folder, flags, **keys)
 
 
 def train(
@@ -251,8 +249,8 @@ async def run_job(
         await stack.enter_async_context(forward_port(network, range(server), rpc_port))
         opened = time.time()
         # The planner chooses local steps only for a closed job.
-        named = [f"--trainer={cluster.addresses[node.name]}" for node in trainers]
-        await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"), *named)
+        named = [cluster.addresses[node.name] for node in trainers]
+        await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"), trainer=named, links="home")
         await cluster.until(sample_traffic, "the first step")
         outcome = await cluster.finish()
         sent, ended = list(network.sent), time.time()
@@ -319,7 +317,7 @@ def simulate_homes(folder: Path, trained: Trained, seed: int) -> float:
 def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
     """Compare six homes with one of them."""
     options = [f"--model={arguments.model}", f"--data={arguments.data}", f"--seed={arguments.seed}"]
-    options += [f"--lora={LORA_RANK}", f"--min-trainers={len(HOMES)}", "--links=home"]
+    options += [f"--lora={LORA_RANK}", f"--min-trainers={len(HOMES)}"]
     os.environ["HYDRA_LOG"] = "info"  # at which peers log what they relay
     with Homes([*HOMES, Public(VALIDATOR.rate), Public()], rtt=HOMES_RTT) as network:
         limit = (f"--cpu-limit={CPU_LIMIT}", "--threads=1")

@@ -47,7 +47,8 @@ def main() -> None:
         group.set_up()
         setting_up = time.monotonic() - began
         local = time_job(group, "local", "--local")
-        paid = [time_job(group, f"job-{number}", "--request-id", str(number)) for number in range(options.jobs)]
+        # Each has another seed, because an equal request would find the first job.
+        paid = [time_job(group, f"job-{number}", f"--seed={number + 1}") for number in range(options.jobs)]
     rows = [
         result.row("host and three members", "hydra", "seconds_to_set_up", "s", [setting_up]),
         result.row("tiny job", "local", "seconds_to_export", "s", [local]),

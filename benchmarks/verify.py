@@ -27,7 +27,7 @@ from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from harness import ray_nodes
 
 MODE = result.Mode.PAID
-JOB = ("--model=cnn", "--batch=2048", "--audit-rate=0", "--reward=1000 HYDRA")
+JOB = ("--model=cnn", "--batch=2048", "--reward=1000 HYDRA")
 SAMPLE_SECONDS = 0.25  # at most this much of a process's CPU time is missed when it ends
 
 
@@ -64,7 +64,7 @@ async def measure(folder: Path, steps: int) -> list[Row]:
     digits = load_digits()
     np.savez(folder / "digits.npz", X=(digits.images / 16).astype("f4"), y=digits.target)
     async with Cluster.start(folder, [Node("ann"), Node("ben")], [Node("validator")]) as cluster:
-        await cluster.open_job(f"--data={folder / 'digits.npz'}", f"--steps={steps}", *JOB)
+        await cluster.open_job(f"--data={folder / 'digits.npz'}", f"--steps={steps}", *JOB, audit_rate=0)
         await cluster.finish()
 
         with ray_nodes.running(hidden=folder) as ray:

@@ -41,8 +41,9 @@ hydra-node dataset pull "$dataset" --wallet sponsor --out "$out/dataset"
 
 hydra-node stake-and-train --wallet trainer --stake "200 HYDRA" --yes --json > "$out/logs/trainer" &
 trainer=$!
-hydra-node job create --wallet sponsor --model facebook/dinov2-small --head-only --data "$dataset" --epochs 1 \
-    --image-size 112 --batch 8 --min-trainers 1 --reward "100 HYDRA" --yes
+printf '%s\n' 'head-only = true' 'image-size = 112' > "$out/job.toml"
+hydra-node job create --wallet sponsor --model facebook/dinov2-small --data "$dataset" --epochs 1 \
+    --file "$out/job.toml" --batch 8 --min-trainers 1 --reward "100 HYDRA" --yes
 earned=$(await $trainer trainer claimed amount_wei)
 awk -v wei="$earned" 'BEGIN { printf "the trainer claimed %.2f HYDRA\n", wei / 1e18 }'
 hydra-node job evaluate $((campaign + 1)) --wallet sponsor --validation

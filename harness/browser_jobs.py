@@ -1,4 +1,4 @@
-"""Programs as `job create --browsers` plans them, with random samples, to compare a browser with the CPU executor."""
+"""Programs as they are planned for `browsers`, with random samples, to compare a browser with the CPU executor."""
 
 from collections.abc import Sequence
 from functools import partial

@@ -7,12 +7,13 @@ import math
 import os
 from collections.abc import Callable, Sequence
 from enum import StrEnum, auto
+from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 import numpy as np
 from transformers.models.auto import modeling_auto
 
-from examples.demo.cluster import SPONSOR, Cluster, Outcome, with_defaults
+from examples.demo.cluster import SPONSOR, Cluster, Outcome, split_job_file, with_defaults, with_keys
 from examples.demo.facts import MissingDataError
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.spec import TrainingSpec
@@ -51,10 +52,13 @@ class Schedule(NamedTuple):
     validation_split: float
 
 
-def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -> tuple[ModelKind, list[str]]:
+def model_options(
+    folder: Path, model: str, given: Sequence[str], note: Note, *, full: bool
+) -> tuple[ModelKind, list[str]]:
     """Download a model and return its kind and `job create` options that suit a CPU.
 
     Args:
+        folder: Where to write the job file.
         model: A hub name or a folder.
         given: The user's options, which take precedence.
         note: Receives progress messages.
@@ -64,19 +68,23 @@ def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -
     name = config.get("model_type", "")
     kind = ModelKind.ENCODER
     options = [f"--model={model}", "--reward=100 HYDRA"]
+    keys: dict[str, object] = {}
     if name in modeling_auto.MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING_NAMES:
         kind = ModelKind.VISION
         if name.startswith(_ANY_IMAGE_SIZE):
-            options += ["--image-size=112"]
+            keys["image_size"] = 112
     elif config.get("is_encoder_decoder") or name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
         kind = ModelKind.DECODER
-        options += ["--max-length=384"]
-    if not any(each.startswith(("--lora", "--head-only")) for each in given):
+        keys["max_length"] = 384
+    written, _ = split_job_file(given)
+    if written.keys().isdisjoint(("lora", "head-only")) and not any(each.startswith("--lora") for each in given):
         if full and kind is not ModelKind.DECODER:
             options += ["--lora=0"]
+        elif kind is ModelKind.VISION:
+            keys["head_only"] = True
         else:
-            options += ["--head-only"] if kind is ModelKind.VISION else ["--lora=8"]
-    return kind, with_defaults(given, *options)
+            options += ["--lora=8"]
+    return kind, with_keys(folder, with_defaults(given, *options), **keys)
 
 
 async def fit_job(
@@ -86,24 +94,26 @@ async def fit_job(
     given, rest = _parse_schedule(with_defaults(options, f"--min-trainers={len(cluster.trainers)}"))
     schedule = Schedule(given.steps, given.batch, given.validation_split)
     if not all(schedule):
-        await cluster.command("job", "create", *with_defaults(rest, "--audit-rate=0"), "--dry-run")
+        await cluster.command("job", "create", *with_keys(cluster.folder, rest, audit_rate=0), "--dry-run")
         schedule = _schedule(cluster, await cluster.event(SPONSOR, "plan"), given, seconds, passes)
-    return schedule, [*rest, *(f"--{name.replace('_', '-')}={value}" for name, value in schedule._asdict().items())]
+    flags = [*rest, f"--steps={schedule.steps}", f"--batch={schedule.batch}"]
+    return schedule, with_keys(cluster.folder, flags, validation_split=schedule.validation_split)
 
 
 def _parse_schedule(options: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     """Separate the options that determine a job's duration from the rest. Raises InvalidRequestError."""
     names = [option.partition("=")[0] for option in options]
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    for name, parse_value in (("--steps", int), ("--batch", int), ("--epochs", float), ("--validation-split", float)):
+    for name, parse_value in (("--steps", int), ("--batch", int), ("--epochs", float)):
         if names.count(name) > 1:
             raise InvalidRequestError(f"{name} is given more than once", remedy="remove the others")
         parser.add_argument(name, type=parse_value)
     given, rest = parser.parse_known_args(options)
+    given.validation_split = split_job_file(rest)[0].get("validation-split")
     if given.steps and given.epochs:
         raise InvalidRequestError("--epochs cannot be used with --steps", remedy="remove one of them")
     if 0 in vars(given).values():
-        raise InvalidRequestError("--steps, --batch, --epochs and --validation-split must be above 0 here")
+        raise InvalidRequestError("--steps, --batch, --epochs and `validation-split` must be above 0 here")
     return given, rest
 
 
@@ -143,5 +153,5 @@ def sample_origins(ipfs: IpfsClient, spec: TrainingSpec) -> tuple[SampleSource, 
     rows, parts = np.array([(sample["row"], sample["part"]) for sample in prepared], np.int64).T
     train, validation = Samples({"row": rows, "index": parts}).split(spec)
     if not len(validation):
-        raise MissingDataError("the job held out no samples", remedy="raise --validation-split")
+        raise MissingDataError("the job held out no samples", remedy="raise `validation-split`")
     return train, validation

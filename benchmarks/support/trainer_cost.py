@@ -34,7 +34,7 @@ def parse_options(given: Sequence[str]) -> tuple[TrainingOptions, int]:
     """Return the job's options, and the number of its steps to measure."""
     parser = argparse.ArgumentParser(prog="finetune --trainer", allow_abbrev=False)
     for name in ("--lora", "--batch", "--micro-batch", "--max-length"):
-        parser.add_argument(name, type=int, help="as for job create")
+        parser.add_argument(name, type=int, help="as in a job file")
     parser.add_argument("--measured-steps", type=int, default=10)
     options = vars(parser.parse_args(given))
     steps = options.pop("measured_steps")

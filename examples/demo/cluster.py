@@ -6,14 +6,18 @@ Example:
         outcome = await cluster.finish()
 """
 
+import argparse
 import asyncio
 import contextlib
 import os
+import tempfile
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
+
+import tomlkit
 
 from examples.demo import brownie, facts
 from examples.demo.supervision import Listener, Supervisor, all_cores_for_torch
@@ -194,8 +198,12 @@ class Cluster(Supervisor):
             else:
                 await self.spawn(node, "examples.demo.adversaries.trainer", node.attack, "--stake", stake)
 
-    async def open_job(self, *arguments: str, stake: str = STAKE) -> None:
-        """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""
+    async def open_job(self, *arguments: str, stake: str = STAKE, **keys: object) -> None:
+        """Run `job create`, start the validators and trainers, and wait until the job is open.
+
+        The `keys`, such as `audit_rate=1`, go into a job file, as with `with_keys`.
+        """
+        arguments = tuple(with_keys(self.folder, arguments, **keys))
         await self.start_validators(stake)
         # Everybody else waits while the sponsor plans, which takes minutes for a large classifier.
         await self.spawn(Node(SPONSOR, env=all_cores_for_torch()), NODE, "job", "create", *arguments, "--yes")
@@ -268,3 +276,24 @@ def with_defaults(given: Sequence[str], *defaults: str) -> list[str]:
     """Return the arguments `given`, after those `defaults` of the form --NAME=VALUE that they do not set."""
     names = {argument.partition("=")[0] for argument in given}
     return [*(default for default in defaults if default.partition("=")[0] not in names), *given]
+
+
+def with_keys(folder: Path, given: Sequence[str], **keys: object) -> list[str]:
+    """Return arguments of `job create` with a new job file in `folder`, which has `keys` such as `audit_rate=1`.
+
+    If the arguments `given` already name a file, the new one also has its keys, and those take precedence.
+    """
+    if not keys:
+        return list(given)
+    written, rest = split_job_file(given)
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=folder, suffix=".toml", delete=False) as file:
+        tomlkit.dump({name.replace("_", "-"): value for name, value in keys.items()} | written, file)
+    return [*rest, f"--file={file.name}"]
+
+
+def split_job_file(given: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
+    """Return the keys of the job file that arguments of `job create` name, if any, and the other arguments."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--file", type=Path)
+    named, rest = parser.parse_known_args(given)
+    return dict(tomlkit.parse(named.file.read_text(encoding="utf-8"))) if named.file else {}, rest

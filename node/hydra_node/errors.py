@@ -10,7 +10,7 @@ _QUOTATION_OR_FLAG = re.compile(
     (?<!\w) (['"`]) (?:\\.|[^\\])*? \1
     | \b hydra-(?:node|validator) [ ] [^;\n]*
     | (?P<list>--(?:drop|use|skip-rows)) [ ] {_SHELL_WORD} (?:[ ] (?P=list) [ ] {_SHELL_WORD})* (?=[ ]to[ ])
-    | (?<![^\s(]) --[a-z][a-z-]* (?![\w/-]|\.\w)
+    | (?<![^\s(]) (?P<flag>--[a-z][a-z-]*) (?![\w/-]|\.\w) (?:[ ] (?P<number>[0-9]++(?:\.[0-9]++)?+) (?![\w%:]|,[0-9]))?
     """,
     re.VERBOSE,
 )
@@ -38,16 +38,8 @@ class HydraError(Exception):
 
     def respell(self, names: Mapping[str, str]) -> None:
         """Replace each flag in the message that is a key of `names`. This undoes any earlier call."""
-
-        def spell(found: re.Match[str]) -> str:
-            if found["list"] in names:  # "--drop a --drop b" is one list in Python and in TOML
-                words = re.findall(_SHELL_WORD, found[0])[1::2]
-                unquoted = [re.sub(r"""(['"])(.*?)\1""", r"\2", word) for word in words]
-                return f"`{names[found['list']]}={unquoted}`"
-            return f"`{names[found[0]]}`" if found[0] in names else found[0]
-
         self._with_flags = self._with_flags or (self.what, self.expected, self.remedy)
-        self.what, self.expected, self.remedy = (_QUOTATION_OR_FLAG.sub(spell, part) for part in self._with_flags)
+        self.what, self.expected, self.remedy = (respelled(part, names) for part in self._with_flags)
 
     def __str__(self) -> str:
         parts = [self.what]
@@ -56,6 +48,22 @@ class HydraError(Exception):
         if self.remedy:
             parts.append(self.remedy)
         return printable("; ".join(parts))
+
+
+def respelled(text: str, names: Mapping[str, str]) -> str:
+    """Return `text` with each flag that is a key of `names` written as an argument of Python or a key of TOML."""
+
+    def spell(found: re.Match[str]) -> str:
+        if found["list"] in names:  # "--drop a --drop b" is one list in Python and in TOML
+            words = re.findall(_SHELL_WORD, found[0])[1::2]
+            unquoted = [re.sub(r"""(['"])(.*?)\1""", r"\2", word) for word in words]
+            return f"`{names[found['list']]}={unquoted}`"
+        if found["flag"] not in names:
+            return found[0]
+        name = names[found["flag"]]
+        return f"`{name}={found['number']}`" if found["number"] else f"`{name}`"
+
+    return _QUOTATION_OR_FLAG.sub(spell, text)
 
 
 def printable(text: str) -> str:

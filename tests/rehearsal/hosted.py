@@ -17,6 +17,7 @@ from pathlib import Path
 from eth_utils.address import to_checksum_address
 from sklearn.datasets import load_breast_cancer
 
+from examples.demo.cluster import with_keys
 from examples.demo.supervision import Participant
 from harness.homes import Guest, Home
 from hydra_node.chain.bindings import events
@@ -158,7 +159,8 @@ class HostedRehearsal(Rehearsal):
         command = self.printed("hydra-node job create", {"TABLE.csv": "bought.parquet", "COLUMN": "label"})
         options = [f"--seed={SEED + job}"]
         if (job - FIRST_JOB) % 2 == 0:  # the guide's own job is so short that most mishaps miss its steps
-            options += [f"--steps={LONG_JOB_STEPS}", "--local-steps=1", f"--window={WINDOW_SECONDS}"]
+            options.append(f"--steps={LONG_JOB_STEPS}")
+            options = with_keys(self.friends.home(SPONSOR), options, local_steps=1, window=WINDOW_SECONDS)
         return await self.friends.start(SPONSOR, command, *options)
 
     async def disrupt(self, job: int) -> None:

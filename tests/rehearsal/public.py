@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -126,6 +127,8 @@ class PublicRehearsal(Rehearsal):
         return campaign
 
     async def open_job(self, job: int) -> Participant:
+        _, line, _, file = shlex.split(self.printed("echo 'browsers"))
+        (self.friends.home(SPONSOR) / file).write_text(line, encoding="utf-8")
         return await self.friends.start(SPONSOR, self.printed("hydra-node job create"), f"--seed={SEED + job}")
 
     async def disrupt(self, job: int) -> None:

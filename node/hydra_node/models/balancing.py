@@ -64,7 +64,7 @@ def _find_column(columns: Sequence[Column], name: str) -> Column:
         raise InvalidRequestError(
             f"the training data has no column {name!r} of single values to balance by",
             expected=f"one of {abbreviate(list(suitable), 30)}, or a column of a file that the model does not read",
-            remedy="name one column in each --balance-by; photos need a metadata.csv with file_name, label and "
+            remedy="list the names of columns in --balance-by; photos need a metadata.csv with file_name, label and "
             "that column",
         )
     return suitable[name]

@@ -284,6 +284,6 @@ def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) 
         names = class_names(recipe.columns)
         return [names[index] for index in outputs.argmax(dim=1)]
     if not outputs.isfinite().all():
-        raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower --lr")
+        raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower `lr`")
     scale, mean = recipe.output_scaling
     return [float(number) * scale + mean for number in outputs[:, 0]]

@@ -5,9 +5,10 @@
         max_length: Annotated[int | None, Meta(ge=4)] = None
         """Maximum tokens per sample."""
 
-This field is the Python argument `max_length`, the flag `--max-length` and the key `max-length` of a job file. The
-first paragraph of its docstring is the flag's help. A field whose type is another `Options` class is a section, and
-adds that class's flags. `cli/console/flags.py` turns the fields into a command's flags.
+This field is the Python argument `max_length` and the key `max-length` of a job file. A command that offers it as a
+flag calls it `--max-length`, and so does the source of every message. The first paragraph of its docstring is its help.
+A field whose type is another `Options` class is a section, and adds that class's fields. `cli/console/flags.py` turns
+the fields into a command's flags.
 '''
 
 import ast
@@ -46,7 +47,7 @@ class Flag:
         common: Whether most people need it, so that `--help` lists it first.
         repeatable: Whether it takes several values although the field's type is not a `Sequence`.
         in_file: Whether a job file, which may come from somebody else, can set it.
-        offered: Whether there is a flag at all.
+        offered: Whether it can be a flag or a key at all.
     """
 
     name: str = ""
@@ -132,6 +133,11 @@ class Option:
         declaring = next(each for each in self.owner.__mro__ if self.name in inspect.get_annotations(each))
         docstring = _field_docstrings(declaring.__module__)[declaring.__name__, self.name]
         return " ".join(docstring.split("\n\n")[0].split())
+
+    @property
+    def takes_several(self) -> bool:
+        """Whether its flag may be repeated, and its key may be a list."""
+        return self.is_sequence or self.style.repeatable
 
     @property
     def is_section(self) -> bool:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from examples.demo.cluster import with_keys
 from hydra_node.chain.bindings import events
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.protocol.jobs.head import head_of
@@ -101,9 +102,10 @@ def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
         validate(group.validator).wait_for("staked")
         train(group.ann)
         train(group.bob)
-        options = "--model mlp --steps 20000 --local-steps 10 --batch 32 --reward 2000 --min-stake 10 --yes"
+        options = "--model mlp --steps 20000 --batch 32 --reward 2000 --min-stake 10 --yes"
         data = save(folder / "digits.npz", 0, 400)
-        group.sponsor.start("job", "create", "--data", data, "--duration", 72 * 3600, *options.split())
+        job = with_keys(folder, options.split(), local_steps=10)
+        group.sponsor.start("job", "create", "--data", data, "--duration", 72 * 3600, *job)
         group.sponsor.wait_for("replicated")
         group.goes_on()
         yield group

@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 from sklearn.datasets import load_digits
 
+from examples.demo.cluster import with_keys
 from hydra_node.chain.abi.artifacts import names
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.actions import open_job
@@ -269,11 +270,11 @@ def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path
 
 @pytest.mark.slow
 def test_a_dry_run_prints_the_first_gradient_and_keeps_nothing(home: Path, hydra: Command, tmp_path: Path) -> None:
-    (tmp_path / "job.toml").write_text('title = "Digits"\n[spec]\noptimizer.name = "sgd"')
+    (tmp_path / "job.toml").write_text('title = "Digits"\nmicro-batch = 4\n[spec]\noptimizer.name = "sgd"')
     job = ("--model=cnn", "--data", reference(tmp_path), "--scale=16", "--file", str(tmp_path / "job.toml"))
     store = BlockStore(home / "nodes" / "me" / "store")
     before = store.pins()
-    done = hydra("job", "create", *job, "--micro-batch=4", "--dry-run", "--json")
+    done = hydra("job", "create", *job, "--dry-run", "--json")
     [plan] = (event for event in map(json.loads, done.stdout.splitlines()) if event["event"] == "plan")
     assert plan["first_gradient"] == plan["spec"]["first_gradient"] != "0" * 64
     assert 0 < plan["gradient_check"]["distance"] < 0.1 and plan["gradient_check"]["micro_batches"] > 1
@@ -282,22 +283,14 @@ def test_a_dry_run_prints_the_first_gradient_and_keeps_nothing(home: Path, hydra
     assert store.pins() == before
 
 
-def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Path, hydra: Command) -> None:
+def test_a_window_that_validators_decline_is_reported_before_the_escrow(
+    home: Path, hydra: Command, tmp_path: Path
+) -> None:
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    job = (
-        "job",
-        "create",
-        "--model=cnn",
-        "--data",
-        dataset,
-        "--steps",
-        "100000",
-        "--rate",
-        "0.00001 HYDRA",
-        "--dry-run",
-    )
-    assert "raise --window" in hydra(*job, "--window", "1").stdout
-    assert "raise --window" not in (done := hydra(*job)).stdout and done.returncode == 0
+    flags = ("job", "create", "--model=cnn", "--data", dataset, "--steps=100000", "--dry-run")
+    job = with_keys(tmp_path, flags, rate="0.00001 HYDRA")
+    assert "raise `window`" in hydra(*with_keys(tmp_path, job, window=1)).stdout
+    assert "raise `window`" not in (done := hydra(*job)).stdout and done.returncode == 0
 
 
 BAD_CAMPAIGNS = {
@@ -332,34 +325,35 @@ def test_reference_that_validators_would_decline_costs_no_fee(
     assert "198 duplicates" in done.stdout and "only 2 items" in done.stderr and balances() == before
 
 
-BAD_JOBS: dict[str, tuple[list[str], str]] = {
-    "window overflows uint32": (["--window", "4294967296"], "window"),
-    "a fee above the cap": (["--validator-fee", "200 HYDRA"], "validatorFee"),
-    "a reward that does not pay for the samples": (["--rate", "1 HYDRA"], "expected 1250 HYDRA"),
+BAD_JOBS: dict[str, tuple[dict[str, object], str]] = {
+    "window overflows uint32": ({"window": 4294967296}, "window"),
+    "a fee above the cap": ({"validator_fee": "200 HYDRA"}, "validatorFee"),
+    "a reward that does not pay for the samples": ({"rate": "1 HYDRA"}, "expected 1250 HYDRA"),
 }
 
 
 @pytest.mark.slow
-def test_the_confirmation_counts_steps_as_the_sponsor_did(home: Path, hydra: Command) -> None:
+def test_the_confirmation_counts_steps_as_the_sponsor_did(home: Path, hydra: Command, tmp_path: Path) -> None:
     data = stored_digits(home / "nodes" / "me", scale=16)
-    asked = hydra("job", "create", "--model=mlp", "--data", data, "--steps=100", "--local-steps=5", "--reward=50")
+    job = ("job", "create", "--model=mlp", "--data", data, "--steps=100", "--reward=50")
+    asked = hydra(*with_keys(tmp_path, job, local_steps=5))
     assert "for 100 steps?" in asked.stdout + asked.stderr
 
 
 @pytest.mark.slow
 def test_the_plan_shows_the_time_with_and_without_local_steps(home: Path, hydra: Command, tmp_path: Path) -> None:
     data = stored_digits(home / "nodes" / "me", scale=16)
-    job = ("job", "create", "--model=mlp", "--data", data, "--steps=400", "--reward=50", "--links=home", "--dry-run")
+    flags = ("job", "create", "--model=mlp", "--data", data, "--steps=400", "--reward=50", "--dry-run")
+    job = with_keys(tmp_path, flags, links="home")
     for_anyone = " ".join(hydra(*job).stdout.split())
     assert "exchange: synchronous, int8" in for_anyone
-    assert "trainers with 20 local steps: pass --local-steps 20 if you accept" in for_anyone
+    assert "trainers with 20 local steps: pass `local-steps=20` if you accept" in for_anyone
     assert "too few to bound" in for_anyone
 
     friend = "0x" + "1" * 40
-    (tmp_path / "job.toml").write_text(f'trainer = ["me", "{friend}"]')
-    closed = " ".join(hydra(*job, "--file", str(tmp_path / "job.toml")).stdout.split())
+    closed = " ".join(hydra(*with_keys(tmp_path, job, trainer=["me", friend])).stdout.split())
     assert "exchange: every 20 steps" in closed
-    assert "trainers with synchronous steps: pass --local-steps 1" in closed
+    assert "trainers with synchronous steps: pass `local-steps=1`" in closed
     assert "you name the trainers" in closed and friend in closed
     assert f"{friend} has no ether" in closed and closed.count("has no ether") == 1
 
@@ -372,11 +366,13 @@ def test_a_transfer_warns_of_an_unfunded_address_before_it_asks(hydra: Command) 
 
 
 @pytest.mark.parametrize("case", BAD_JOBS)
-def test_invalid_job_is_rejected_before_escrow(home: Path, hydra: Command, balances: Balances, case: str) -> None:
+def test_invalid_job_is_rejected_before_escrow(
+    home: Path, hydra: Command, balances: Balances, tmp_path: Path, case: str
+) -> None:
     before = balances()
-    options, named = BAD_JOBS[case]
+    keys, named = BAD_JOBS[case]
     job = ("--model=mlp", "--data", stored_digits(home / "nodes" / "me", scale=16), "--steps=100", "--batch=10")
-    assert_error(hydra("job", "create", *job, "--reward", "800 HYDRA", *options, "--yes"), named)
+    assert_error(hydra("job", "create", *with_keys(tmp_path, job, **keys), "--reward", "800 HYDRA", "--yes"), named)
     assert balances() == before
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from examples.demo.cluster import with_defaults
+from examples.demo.cluster import with_defaults, with_keys
 from hydra_node.chain.bindings.structs import Seating
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
@@ -28,7 +28,7 @@ def create(home: Path) -> tuple[str, ...]:
     for name in ("me", "vera", "tom"):
         assert run_in(home, "devnet", "fund", name, "--amount", "9000 HYDRA").returncode == 0
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    terms = ("--steps=4", "--min-trainers=1", "--rate=0.1 HYDRA")
+    terms = with_keys(home, ["--steps=4", "--min-trainers=1"], rate="0.1 HYDRA")
     return "job", "create", "--model=cnn", f"--data={dataset}", *terms
 
 
@@ -59,7 +59,7 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
 
 @pytest.mark.usefixtures("validator")
 def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
-    created = hydra(*create, "--request-id", "canceled", "--no-wait", "--yes", "--json", timeout=180)
+    created = hydra(*with_keys(home, create, request_id="canceled"), "--no-wait", "--yes", "--json", timeout=180)
     *_, replicated, last = map(json.loads, created.stdout.splitlines())
     assert replicated["event"] == "replicated" and hydra("volunteer", "stop").returncode == 0
     job = last["job"]
@@ -83,7 +83,7 @@ def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command,
 
 @pytest.mark.usefixtures("validator")
 def test_sponsor_learns_why_validators_declined(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
-    endless = with_defaults(["--steps=1000000", "--rate=1 wei", "--window=60"], *create)
+    endless = with_keys(home, with_defaults(["--steps=1000000"], *create[:-1]), rate="1 wei", window=60)
     done = hydra(*endless, "--yes", timeout=180)
     assert done.returncode == 2 and "too few validators accepted it" in done.stderr and "window" in done.stderr
     escrow = client_of(home, "me").escrow

@@ -4,6 +4,7 @@ import asyncio
 import signal
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -28,11 +29,11 @@ FIRST_FALSE_STEP = 45
 OTHER_INSTRUCTION_SET = {"NUMBA_CPU_NAME": "generic"}
 
 
-async def open_job(cluster: Cluster, *options: str) -> None:
+async def open_job(cluster: Cluster, *options: str, **keys: Any) -> None:
     data = cluster.folder / "digits.npz"
     digits_scenario(1).reference.save(data)
-    model = ("--model=mlp", f"--data={data}", "--scale=16", "--batch=64", "--validation-split=0")
-    await cluster.open_job(*model, "--reward=100 HYDRA", *options)
+    model = ("--model=mlp", f"--data={data}", "--scale=16", "--batch=64")
+    await cluster.open_job(*model, "--reward=100 HYDRA", *options, validation_split=0, **keys)
 
 
 async def start_verifier(cluster: Cluster, node: Node, *options: str) -> Participant:
@@ -98,7 +99,7 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, sandbox: Job
 async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> None:
     trainers = [Node("ann"), Node("eve", attack=f"bit-flip@{FIRST_FALSE_STEP}")]
     async with Cluster.start(tmp_path, trainers, [Node("validator")], others=["accuser"]) as cluster:
-        await open_job(cluster, "--steps=100000", "--audit-rate=0")
+        await open_job(cluster, "--steps=100000", audit_rate=0)
         await wait_for_head(cluster, MAX_SEGMENT_STEPS + 1)  # past the first checkpoint of the validator
         for trainer in trainers:  # so that the validator keeps its states
             await cluster[trainer.name].stop()

@@ -51,7 +51,7 @@ async def test_two_nodes_verify_a_job_outlast_a_kill_and_find_a_false_step(tmp_p
         pytest.skip("mount namespaces are not available")
     trainers = [Node("ann"), Node("eve", attack=f"bit-flip@{FALSE_STEP}")]
     async with Cluster.start(tmp_path, trainers, [Node("validator")], others=["accuser"]) as cluster:
-        await open_job(cluster, "--steps=100000", "--audit-rate=0", "--min-trainers=2")
+        await open_job(cluster, "--steps=100000", "--min-trainers=2", audit_rate=0)
         await wait_for_head(cluster, FALSE_STEP + 1)
         for trainer in trainers:
             cluster.may_fail.add(trainer.name)

@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from examples.demo.cluster import with_keys
 from hydra_node.chain.bindings.events import JobEnded, TrainerJoined
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
@@ -95,7 +96,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
 
 def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
     """Kill the trainer's node 20 times, at random moments of joining, training and claiming."""
-    job, pid = open_job(hydra, *create, "--steps", "10", "--rate", "0.001 HYDRA")
+    job, pid = open_job(hydra, *with_keys(home, create, rate="0.001 HYDRA"), "--steps", "10")
     sponsor, client, rng = psutil.Process(pid), client_of(home, "tom"), random.Random(SEED)
     before = client.token.balance_of(client.address) + client.stakes.stake_of(Role.TRAINER, client.address)
     for kill in range(20):

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from examples.demo.cluster import with_keys
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind
@@ -128,6 +129,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
         store = BlockStore(home / "nodes" / "me" / "store")
         spec = json.loads(store.get(Cid.parse(lifecycle.opening(client.history, number).terms.spec_cid)))
         assert {spec["dataset"], spec["program"]} <= set(map(str, store.public()))
+    renamed = with_keys(tmp_path, [], request_id="second") if noun == "job" else ["--request-id=second"]
     for _ in range(2):
-        assert hydra(*command, "--request-id", "second", "--yes").returncode == 0
+        assert hydra(*command, *renamed, "--yes").returncode == 0
         assert client.escrow.job_count() == number + 1

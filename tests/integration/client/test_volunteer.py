@@ -13,6 +13,7 @@ import psutil
 import pytest
 
 import hydra_validator
+from examples.demo.cluster import with_keys
 from hydra_node import Activity, Client, Config, HydraError, events
 from hydra_node.daemon import background
 from hydra_node.roles.participant import diagnosis
@@ -105,8 +106,8 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     assert reaches(client, "waiting").pid == process.pid
 
     job = ("--model=cnn", "--data", save(tmp_path / "digits.npz", 0, 400), "--steps=60", "--batch=64")
-    terms = ("--min-trainers=1", "--reward=50", "--rate=0.001", "--no-wait", "--yes")
-    created = run_in(host.home, "job", "create", *job, *terms, timeout=400)
+    terms = ("--min-trainers=1", "--reward=50", "--no-wait", "--yes")
+    created = run_in(host.home, "job", "create", *with_keys(tmp_path, job, rate="0.001"), *terms, timeout=400)
     assert created.returncode == 0, created.stderr
     reaches(client, "training")
     command(home, "pause")

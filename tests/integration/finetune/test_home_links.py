@@ -17,11 +17,11 @@ CHEAT = Node("cheat", attack="skip-steps@0")
 async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None:
     digits = load_digits()
     np.savez(tmp_path / "digits.npz", X=(digits.data / 16).astype(np.float32), y=digits.target)
-    job = ("--model=mlp", f"--data={tmp_path / 'digits.npz'}", "--links=home", "--steps=400", "--batch=24")
-    terms = ("--min-trainers=3", "--audit-rate=0.5", "--reward=100 HYDRA")
+    job = ("--model=mlp", f"--data={tmp_path / 'digits.npz'}", "--steps=400", "--batch=24")
+    terms = ("--min-trainers=3", "--reward=100 HYDRA")
     async with Cluster.start(tmp_path, [*HONEST, CHEAT], [Node("validator")]) as cluster:
-        named = [f"--trainer={cluster.addresses[node.name]}" for node in cluster.trainers]
-        await cluster.open_job(*job, *terms, *named)
+        named = [cluster.addresses[node.name] for node in cluster.trainers]
+        await cluster.open_job(*job, *terms, trainer=named, links="home", audit_rate=0.5)
         spec = (await cluster.event(SPONSOR, "plan"))["spec"]
         outcome = await cluster.finish()
         await cluster.command("job", "evaluate", str(outcome.job), "--validation")

@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 
+from examples.demo.cluster import with_keys
 from hydra_node.models.recipe import TEXT_MODEL
 from tests.support.hub import require_model
 from tests.support.paths import ROOT
 
 DATA = ROOT / "examples" / "demo" / "requests.csv"
-SCHEDULE = ("--lora=8", "--steps=32", "--batch=32", "--lr=2e-3", "--validation-split=0.25")
+SCHEDULE = ("--lora=8", "--steps=32", "--batch=32")
 CLASSIFY = """
 import sys
 sys.modules["hydra_node"] = sys.modules["peft"] = None
@@ -32,7 +33,8 @@ def python(*arguments: str) -> str:
 @pytest.mark.smoke
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     require_model(TEXT_MODEL)
-    options = (f"--data={DATA}", f"--out={tmp_path / 'demo.json'}", *SCHEDULE)
+    schedule = with_keys(tmp_path, SCHEDULE, lr=2e-3, validation_split=0.25)
+    options = (f"--data={DATA}", f"--out={tmp_path / 'demo.json'}", *schedule)
     report = json.loads(python("-m", "examples.demo", *options, "--json"))
 
     def logged(name: str, kind: str) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from examples.demo.cluster import Cluster, Node
+from examples.demo.cluster import Cluster, Node, with_keys
 from hydra_node.models.recipe import Task
 from tests.support.data import require_data
 from tests.support.hub import require_model
@@ -58,13 +58,11 @@ async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task)
         csv.writer(file).writerows(table(task))
     job = [f"--model={MODELS[task]}", f"--data={file.name}", "--min-trainers=1", "--reward=100 HYDRA"]
     if task is Task.SEQ2SEQ:
-        job += ["--prompt=source", "--completion=target"]  # so few targets would be read as classes
+        job = with_keys(tmp_path, job, prompt="source", completion="target")  # so few targets would be read as classes
         # At the default rate, merely dividing a step among trainers moves the final loss by more than the 1% allowed.
-        job += ["--lr=3e-4"]
+        job = with_keys(tmp_path, job, lr=3e-4)
     async with Cluster.start(tmp_path, [Node("trainer")], [Node("validator")], cleanup=True) as cluster:
-        await cluster.open_job(
-            *job, "--steps=30", "--batch=16", "--validation-split=0.25", f"--out={tmp_path / 'model'}"
-        )
+        await cluster.open_job(*job, "--steps=30", "--batch=16", f"--out={tmp_path / 'model'}", validation_split=0.25)
         outcome = await cluster.finish()
         assert (tmp_path / "model").is_dir()
         data = await export(cluster, outcome)

@@ -230,7 +230,7 @@ async def test_an_underpaid_job_is_declined_and_refunded(scenario: Scenario, pol
     async with scenario.agent(scenario.stake("a")[0], **policy):
         assert (await scenario.event(JobEnded)).refund == JOB.reward
     assert not scenario.sponsor.history.find(Allocated)
-    assert "raise --validator-fee" in lifecycle.end_reason(scenario.sponsor.history, scenario.job)
+    assert "raise the `validator-fee`" in lifecycle.end_reason(scenario.sponsor.history, scenario.job)
 
 
 @pytest.mark.slow

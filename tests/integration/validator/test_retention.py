@@ -128,5 +128,5 @@ async def test_jobs_that_fit_only_one_at_a_time_are_not_both_accepted(world: Wor
 
 def test_the_fee_must_pay_for_storage_until_the_data_expires() -> None:
     Policy(HYDRA_TOKEN).check_fee(21 * HYDRA, 0, 3600, stored=10**12)
-    with pytest.raises(UnsuitableJobError, match="raise --validator-fee"):
+    with pytest.raises(UnsuitableJobError, match="raise the `validator-fee`"):
         Policy(HYDRA_TOKEN).check_fee(19 * HYDRA, 0, 3600, stored=10**12)

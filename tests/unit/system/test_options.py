@@ -52,6 +52,7 @@ def test_equal_values_get_one_form() -> None:
     ("message", "respelled"),
     [
         ("the job's --lr, or the model's (--lr).", "the job's `lr`, or the model's (`lr`)."),
+        ("pass --lr 0.5, or --lr 2.", "pass `lr=0.5`, or `lr=2`."),
         ("no column 'a --lr b'; lower --lr", "no column 'a --lr b'; lower `lr`"),
         ("run: hydra-node job create --lr 1; or --lr", "run: hydra-node job create --lr 1; or `lr`"),
         ("pass --drop a --drop 'b to c' to omit, or --drop it", "pass `drop=['a', 'b to c']` to omit, or `drop` it"),

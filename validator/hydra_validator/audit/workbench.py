@@ -131,14 +131,14 @@ async def assess(bench: "Workbench", thread: Executor) -> float:
         raise UnsuitableJobError(
             f"certifying the last steps may take {needed:,} s",
             expected="a window as long, and a duration twice as long",
-            remedy="raise --window or --duration",
+            remedy="raise the job's `window` or `duration`",
         )
     needed = estimate.replay_window(worst_step_seconds)
     if state.window < needed:
         raise UnsuitableJobError(
             f"replaying the costliest step may take {worst_step_seconds:,.0f} s",
             expected=f"a window of at least {needed:,} s",
-            remedy="raise --window, or lower --max-length",
+            remedy="raise the job's `window`, or lower its `max-length`",
         )
     return samples_per_s
 

@@ -72,7 +72,7 @@ class Policy:
             raise UnsuitableJobError(
                 f"this validator's share of the fee is {self.currency.format(fee)}",
                 expected=f"at least {self.currency.format(price, 'up')}",
-                remedy="raise --validator-fee",
+                remedy="raise the `validator-fee`",
             )
 
     def check_bond(self, bond: int, stake: int) -> None:

@@ -1,30 +1,32 @@
 """`hydra-node job create`."""
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console import job_file
+from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import reject_conflicts
-from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 
+_DATA = ("data", "test", "group_by", "label", "text", "drop", "scale", "personal_data")
+_TRAINING = ("model", "epochs", "steps", "batch", "lora", "seed")
+_TERMS = ("title", "reward", "min_trainers", "min_stake", "duration")
+_FLAGS = (*_DATA, *_TRAINING, *_TERMS)
+"""The fields of a request that many jobs set. Any other is only a key of the job file."""
+
 
 def create(
     context: typer.Context,
-    request: JobRequest,
+    request: Annotated[JobRequest, FlagsOf(JobRequest, only=_FLAGS, has_file=True)],
     *,
     out: Annotated[Path | None, typer.Option(help="Folder to create for the trained model.")] = None,
     local: Annotated[bool, typer.Option("--local", help="Train on this machine, with no network or wallet.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
-    file: Annotated[Path | None, typer.Option(callback=job_file.apply, is_eager=True, help="Options in TOML.")] = None,
     wait: Annotated[bool, typer.Option(help="Follow the job, or leave it to a background node.")] = True,
     client: Client,
-    output: Output,
 ) -> None:
     """Train a model: as a paid job, or with --local on this machine.
 
@@ -35,9 +37,6 @@ def create(
     """
     if not wait:
         reject_conflicts(context, "--no-wait", "out", "local")
-    for key in job_file.overridden_keys(context):
-        output.note(f"--{key} replaces the value in {file}")
-    request = replace(request, spec=context.meta.get(job_file.SPEC_OVERRIDES, {}))
     if dry_run:
         client.plan_job(request, local=local)
     elif local:

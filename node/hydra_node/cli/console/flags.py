@@ -10,10 +10,13 @@ from typing import Annotated, Any
 import typer
 
 from hydra_node.cli.console.help import RARE
+from hydra_node.cli.console.job_file import JobFile
 from hydra_node.errors import InvalidOptionError
 from hydra_node.system.options import Option, flattened, options_of, python_names
 
 _METAVARS = {int: "<int>", float: "<float>", Path: "<path>", str | int: "<amount>"}
+_FileOption = Annotated[Path | None, typer.Option(help="TOML file, which can also set rare options.")]
+_FILE = inspect.Parameter("file", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_FileOption)
 
 
 @dataclass(frozen=True)
@@ -22,11 +25,13 @@ class FlagsOf:
 
     A command's parameter of type `ReadOptions` gets all flags. `Annotated[ReadOptions, FlagsOf(ReadOptions, only=...)]`
     gets fewer, and `Annotated[dict[str, Any], FlagsOf(Limits)]` receives just the values that the user gave.
+    With `has_file`, the command also gets `--file`, for a job file that can set the fields which have no flag.
     """
 
     owner: type
     only: Collection[str] = ()
     without: Collection[str] = ()
+    has_file: bool = False
 
     def options(self) -> list[Option]:
         """Return the fields that get a flag, including those of sections."""
@@ -37,7 +42,15 @@ class FlagsOf:
         """Return a parameter for each flag. Typer only collects text, so that a field checks every caller alike."""
         flags = {f"`{name}`": flag for flag, name in python_names(self.owner).items()}
         required_first = sorted(self.options(), key=lambda option: option.default is not MISSING)
-        return [_parameter(option, flags, heading) for option in required_first]
+        parameters = [_parameter(option, flags, heading) for option in required_first]
+        return [*parameters, _FILE] if self.has_file else parameters
+
+    def job_file(self, path: Path | None = None) -> JobFile:
+        """Return the command's job file. Without `has_file`, it has no keys, and so changes no message."""
+        settable = FlagsOf(self.owner).options() if self.has_file else []
+        keys = {each.flag.removeprefix("--"): each for each in settable if each.style.in_file}
+        flagless = keys.keys() - {each.flag.removeprefix("--") for each in self.options()}
+        return JobFile(keys, frozenset(flagless), path)
 
     def given(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Parse what Typer has collected, and leave out the flags that were not given. Raises InvalidOptionError."""
@@ -76,7 +89,7 @@ def _parameter(option: Option, flags: Mapping[str, str], heading: str) -> inspec
     collected: Any = str | None
     if option.kind is bool:
         collected = bool | None
-    elif option.is_sequence or option.style.repeatable:
+    elif option.takes_several:
         collected = list[str] | None
         sentences.append("Repeatable.")
     declaration = typer.Option(

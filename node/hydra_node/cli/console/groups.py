@@ -20,6 +20,7 @@ from typer.core import TyperGroup, TyperOption
 
 from hydra_node.cli.console.flags import FlagsOf, build
 from hydra_node.cli.console.help import SHARED, BriefHelpCommand, HelpAllOption
+from hydra_node.cli.console.job_file import JobFile
 from hydra_node.cli.console.output import Output, stop_spinner
 from hydra_node.errors import HydraError
 from hydra_node.session.config import Config
@@ -50,9 +51,17 @@ class Group(TyperGroup):
 
 
 class StrictCommand(BriefHelpCommand):
-    """Refuses an option that is given twice with different values, of which typer would silently keep the last."""
+    """Refuses an option that is given twice with different values, of which typer would silently keep the last.
+
+    It also tells a user who types a key of the job file as a flag how to set that key. The context's `obj` is the
+    command's `JobFile`.
+    """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        typed = [each.partition("=")[0].removeprefix("--") for each in args if each.startswith("--")]
+        for key in typed:
+            if key in ctx.obj.flagless and not ctx.resilient_parsing:
+                ctx.fail(f"--{key} is not a flag of this command; {ctx.obj.how_to_set(key)}")
         single = [each for each in self.params if isinstance(each, TyperOption) and not each.multiple]
         parser = self.make_parser(ctx)
         for option in single:
@@ -73,23 +82,8 @@ class StrictCommand(BriefHelpCommand):
             return super().invoke(ctx)
         except (KeyboardInterrupt, CancelledError):
             raise SystemExit(INTERRUPTED) from None
-        except HydraError as error:
-            _spell_as_given(error, ctx)
-            raise
         finally:
             stop_spinner()
-
-
-def _spell_as_given(error: HydraError, context: Any) -> None:
-    """Make an error name flags, except for the options that came from the command's `--file`."""
-    error.respell({})
-    with_flags = str(error)
-    from_file = [
-        each.opts[0] for each in context.command.params if context.get_parameter_source(each.name).name == "DEFAULT_MAP"
-    ]
-    error.respell({flag: flag.removeprefix("--") for flag in from_file})
-    if str(error) != with_flags:
-        error.what = f"{context.params['file']}: {error.what}"
 
 
 class Commands(typer.Typer):
@@ -97,11 +91,11 @@ class Commands(typer.Typer):
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Command], Command]:
         """Return a decorator that registers a function as a command, and leaves the function unchanged."""
-        settings.setdefault("cls", StrictCommand)
-        register = super().command(name, **settings)
+        register = super().command
 
         def decorate(function: Command) -> Command:
-            register(_with_flags(function))
+            keys = {"obj": _request_flags(function).job_file()}
+            register(name, cls=StrictCommand, context_settings=keys, **settings)(_with_flags(function))
             return function
 
         return decorate
@@ -113,19 +107,20 @@ def _flags_of(hint: Any) -> FlagsOf | None:
     return next((each for each in get_args(hint) if isinstance(each, FlagsOf)), None)
 
 
-def _open_client(given: dict[str, Any], output: Output) -> object:
+def _request_flags(function: Callable[..., Any]) -> FlagsOf:
+    """Return the flags of a command's parameter `request`. For a command without one, return flags without a file."""
+    return _flags_of(get_type_hints(function, include_extras=True).get("request")) or _OUTPUT
+
+
+def _open_client(given: dict[str, Any], output: Output, file: JobFile) -> object:
     from hydra_node.client.client import Client  # which the list of commands should not wait for
 
     config = Config.load(**{name: value for name, value in given.items() if value})
-    return Client(config, on_event=output.report, confirm=output.confirm)
+    return Client(config, on_event=functools.partial(file.report, listener=output.report), confirm=output.confirm)
 
 
-def _with_flags(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function for Typer, which takes one parameter for each flag and calls `function`."""
-    hints = get_type_hints(function, include_extras=True)
-    connection = _flags_of(hints.get("client")) or _CONNECTION
-    own = [each for each in inspect.signature(function).parameters.values() if each.name not in ("client", "output")]
-
+def _typer_parameters(own: list[Parameter], hints: dict[str, Any], connection: FlagsOf) -> list[Parameter]:
+    """Return a parameter for each argument and flag of a command, followed by those that every command has."""
     parameters = []
     for each in own:
         if flags := _flags_of(hints[each.name]):
@@ -134,25 +129,44 @@ def _with_flags(function: Callable[..., Any]) -> Callable[..., Any]:
             parameters.append(each.replace(kind=Parameter.KEYWORD_ONLY, annotation=hints[each.name]))
     parameters += _OUTPUT.parameters(SHARED) + connection.parameters(SHARED)
     parameters.append(Parameter("help_all", Parameter.KEYWORD_ONLY, default=False, annotation=HelpAllOption))
+    return parameters
 
-    @functools.wraps(function)
-    def expanded(**values: Any) -> Any:
+
+def _with_flags(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function for Typer, which takes one parameter for each flag and calls `function`."""
+    hints = get_type_hints(function, include_extras=True)
+    connection = _flags_of(hints.get("client")) or _CONNECTION
+    own = [each for each in inspect.signature(function).parameters.values() if each.name not in ("client", "output")]
+
+    def call(values: dict[str, Any], file: JobFile) -> Any:
+        output = Output(**_OUTPUT.given(values))
         arguments = {}
         for each in own:
             hint = hints[each.name]
             if flags := _flags_of(hint):
                 given = flags.given(values)
+                if flags.has_file:
+                    given = file.merge(given, output.report)
                 wants_instance = flags.owner in (hint, *get_args(hint))
                 arguments[each.name] = build(flags.owner, given) if wants_instance else given
             else:
                 arguments[each.name] = values[each.name]
-        output = Output(**_OUTPUT.given(values))
         if "output" in hints:
             arguments["output"] = output
         if "client" in hints:
-            arguments["client"] = _open_client(connection.given(values), output)
+            arguments["client"] = _open_client(connection.given(values), output, file)
         return function(**arguments)
 
+    @functools.wraps(function)
+    def expanded(**values: Any) -> Any:
+        file = _request_flags(function).job_file(values.get("file"))
+        try:
+            return call(values, file)
+        except HydraError as error:
+            file.spell(error)
+            raise
+
+    parameters = _typer_parameters(own, hints, connection)
     # Typer reads both. The signature also rejects an option that a command declares twice.
     expanded.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     expanded.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}

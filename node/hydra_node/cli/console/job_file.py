@@ -6,60 +6,112 @@
     [spec]
     codec = "int8"
 
-Each key becomes the default of the command-line option of the same name, so it is checked like one.
-The `[spec]` table replaces planned fields of the training spec.
+Every option of a job is a key, and only the common ones are also flags of `job create`. The `[spec]` table replaces
+planned fields of the training spec.
+
+The code that plans a job does not know how it was asked, so its messages write every option as a flag. `JobFile`
+rewrites them, so that they name what the user can type.
 """
 
 import difflib
 import tomllib
+from collections.abc import Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import typer
-from typer.core import TyperOption
+from msgspec import structs
 
-from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.errors import HydraError, respelled
+from hydra_node.events import Event, Listener, Note
 from hydra_node.system import terminal
+from hydra_node.system.options import Option
 
-SPEC_OVERRIDES = "hydra.spec_overrides"  # the key of the `[spec]` table in the context's `meta`
 MAX_FILE_BYTES = 64 * 1024
 
 
-def apply(context: typer.Context, path: Path | None) -> Path | None:
-    """Make a file's values the command's defaults, as an eager option's callback. Raises HydraError."""
-    if path is None or context.resilient_parsing:
-        return path
-    values, context.meta[SPEC_OVERRIDES] = _read(path)
-    known = {each.opts[0].removeprefix("--"): each for each in context.command.params if isinstance(each, TyperOption)}
-    # A file may come from somebody else. It only describes the job, so it chooses no wallet, chain or path to write,
-    # and cannot confirm its own spending.
-    allowed = {each.name for each in FlagsOf(JobRequest).options() if each.style.in_file}
-    context.default_map = {}
-    for key, value in values.items():
-        if key not in known:
-            similar = difflib.get_close_matches(key, known, n=1) or ["model"]
-            raise HydraError(
-                f"unknown key {key[:80]!r} in {path}",
-                expected=f"an option's name, such as {similar[0]}",
-                remedy="see: hydra-node job create --help-all",
-            )
-        name = str(known[key].name)
-        if name not in allowed:
-            raise HydraError(f"{path} cannot set {key}", remedy=f"pass --{key} on the command line")
-        context.default_map[name] = _as_typed(known[key], value, f"invalid {key} in {path}")
-    return path
+@dataclass
+class JobFile:
+    """The keys of a job file, for one run of a command.
+
+    Attributes:
+        options: What a file can set, by key.
+        flagless: The keys for which the command has no flag.
+        path: The file that the user gave, if any.
+        used: The keys whose values `merge` has taken from the file.
+        is_explained: Whether `report` has already said how to set a key.
+    """
+
+    options: Mapping[str, Option]
+    flagless: frozenset[str]
+    path: Path | None = None
+    used: frozenset[str] = frozenset()
+    is_explained: bool = False
+
+    def merge(self, flags: Mapping[str, Any], report: Listener) -> dict[str, Any]:
+        """Return the values of the file and of the `flags` by field name. A flag replaces a key, which is reported.
+
+        Raises:
+            HydraError: The file cannot be read, or has an unknown key or an invalid value.
+        """
+        if self.path is None:
+            return dict(flags)
+        written, spec = _read(self.path)
+        values: dict[str, Any] = {"spec": spec}
+        for key, value in written.items():
+            option = self._option(key)
+            if option.name in flags:
+                report(Note(f"{option.flag} replaces the value in {self.path}"))
+            else:
+                self.used |= {key}
+                values[option.name] = _parse(option, value)
+        return values | dict(flags)
+
+    def spell(self, error: HydraError) -> None:
+        """Make an error name the keys that came from the file, and those that have no flag."""
+        error.respell({f"--{key}": key for key in self.used | self.flagless})
+        text = str(error)
+        if any(_names(text, key) for key in self.used):
+            error.what = f"{self.path}: {error.what}"
+        if advice := self._advice(text):
+            error.remedy = f"{error.remedy}; {advice}".removeprefix("; ")
+
+    def report(self, event: Event, listener: Listener) -> None:
+        """Pass an event on, with keys in place of the flags that do not exist. The first such key is explained."""
+        message = respelled(event.message, {f"--{key}": key for key in self.flagless})
+        listener(structs.replace(event, message=message))
+        if not self.is_explained and (advice := self._advice(message)):
+            self.is_explained = True
+            listener(Note(advice))
+
+    def how_to_set(self, key: str) -> str:
+        """Return a sentence that says how to write a key, and how to pass the file."""
+        option = self.options[key]
+        value = {bool: "true", int: "NUMBER", float: "NUMBER"}.get(option.kind, '"..."')
+        if option.is_sequence:
+            value = f"[{value}]"
+        return f"to set `{key}`, write {key} = {value} in a TOML file, and pass that file with --file"
+
+    def _advice(self, text: str) -> str:
+        """Return how to set the first key in `text` that has no flag and is not in the file, or else ""."""
+        named = [key for key in self.flagless - self.used if _names(text, key)]
+        return self.how_to_set(min(named, key=lambda key: text.index(f"`{key}"))) if named else ""
+
+    def _option(self, key: str) -> Option:
+        if key in self.options:
+            return self.options[key]
+        # A file may come from somebody else. It only describes the job, so it chooses no wallet, chain or path to
+        # write, and can confirm neither its own spending nor the publication of personal data.
+        similar = difflib.get_close_matches(key, self.options, n=1) or ["model"]
+        raise HydraError(
+            f"{self.path} cannot set {key[:80]!r}",
+            expected=f"a key that describes the job, such as {similar[0]}",
+            remedy="docs/reference/job-file.md lists the keys; anything else belongs on the command line",
+        )
 
 
-def overridden_keys(context: typer.Context) -> list[str]:
-    """Return the keys of the job file whose options were also given on the command line."""
-    keys = []
-    for option in context.command.params:
-        source = context.get_parameter_source(str(option.name))
-        if option.name in (context.default_map or {}) and source is not None and source.name == "COMMANDLINE":
-            keys.append(option.opts[0].removeprefix("--"))
-    return keys
+def _names(text: str, key: str) -> bool:
+    return f"`{key}`" in text or f"`{key}=" in text
 
 
 def _read(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -83,13 +135,14 @@ def _read(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     return options, spec
 
 
-def _as_typed(option: TyperOption, value: Any, problem: str) -> bool | str | list[str]:
-    """Return a value as if it had been typed on the command line."""
-    if option.is_flag:
+def _parse(option: Option, value: Any) -> Any:
+    """Return the value of a key, checked as if it had been typed after a flag. Raises HydraError."""
+    if option.kind is bool:
         if not isinstance(value, bool):
-            raise HydraError(problem, expected="true or false")
+            raise HydraError(f"invalid {option.flag}", expected="true or false")
         return value
-    values = value if option.multiple and isinstance(value, list) else [value]
+    values = value if option.takes_several and isinstance(value, list) else [value]
     if any(type(each) not in (str, int) for each in values):
-        raise HydraError(problem, expected="a text or a number")
-    return [str(each) for each in values] if option.multiple else str(value)
+        raise HydraError(f"invalid {option.flag}", expected="a text or a number")
+    parsed = [option.parse(str(each)) for each in values]
+    return parsed if option.takes_several else parsed[0]

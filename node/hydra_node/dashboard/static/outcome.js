@@ -140,7 +140,7 @@ function confusion({ classes, counts }) {
 
 function nextJob({ job_options: options }) {
   if (!options) return null;
-  const advice = nothing("If the training data has few rows of the weakest group, first train again with:");
+  const advice = nothing("If the training data has few rows of the weakest group, try this in a job file:");
   return h("div", {}, h("h3", {}, "Next job"), advice, h("code", { class: "options" }, options));
 }
 

@@ -1,4 +1,4 @@
-"""`--balance-by` from the request to the model card."""
+"""`balance_by` from the request to the model card."""
 
 from dataclasses import replace
 
@@ -35,8 +35,8 @@ def test_the_suggested_flags_lift_the_worst_group_of_the_census(client, census, 
     client.train_locally(census, tmp_path / "plain")
     client.train_locally(replace(census, training=TrainingOptions(balance_by=["sex", "label"])), tmp_path / "balanced")
     before, after = (each for each in seen if isinstance(each, events.Evaluated))
-    assert before.message.index("--balance-by sex --balance-by label") < before.message.index("--want")
-    assert "--balance-by" not in after.message and "--want" in after.message
+    assert before.message.index('balance-by = ["sex", "label"]') < before.message.index("--want")
+    assert "balance-by" not in after.message and "--want" in after.message
     assert after.outcome["worst"]["score"]["value"] > before.outcome["worst"]["score"]["value"] + 0.1
 
     plain, balanced = (each for each in seen if isinstance(each, events.Plan))

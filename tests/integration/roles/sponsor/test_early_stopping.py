@@ -59,9 +59,11 @@ async def test_a_paid_job_that_overfits_stops_pays_and_exports_its_best_step(tmp
     card = tmp_path / "out" / "README.md"
     data = write_noisy(tmp_path / "rows.npz")
     async with Cluster.start(tmp_path, [Node("ann"), Node("bob")], [Node("validator")]) as cluster:
-        options = (f"--steps={steps}", "--validation-split=0.5", "--early-stopping", f"--out={card.parent}")
-        model = ("--model=mlp", f"--data={data}", "--label-kind=number", "--batch=16", "--lr=3e-4")
-        await cluster.open_job(*model, "--reward=100", "--window=600", *options)
+        options = (f"--steps={steps}", f"--out={card.parent}")
+        model = ("--model=mlp", f"--data={data}", "--batch=16", "--reward=100")
+        await cluster.open_job(
+            *model, *options, label_kind="number", lr=3e-4, validation_split=0.5, early_stopping=True, window=600
+        )
         exported = await cluster.event(SPONSOR, "model")
         chain = cluster.client
         job = chain.escrow.job(1)

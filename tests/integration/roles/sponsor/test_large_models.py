@@ -106,7 +106,7 @@ async def test_a_billion_parameters_are_trained_audited_and_paid_within_the_test
     heads = {"num_attention_heads": 32, "num_key_value_heads": 4}
     model = save_model("llama", tmp_path / "model", **sizes, **heads)
     job = [f"--model={model}", f"--data={write_sums(tmp_path / 'sums.jsonl', 1)}", "--reward=100 HYDRA"]
-    job += ["--steps=3", "--batch=2", "--audit-rate=1"]
+    job += ["--steps=3", "--batch=2"]
 
     peaks = Counter()
     trainers = [Node("trainer-a"), Node("trainer-b")]
@@ -114,7 +114,7 @@ async def test_a_billion_parameters_are_trained_audited_and_paid_within_the_test
     async with Cluster.start(tmp_path / "cluster", trainers, [Node("validator")], cleanup=True) as cluster:
         async with asyncio.TaskGroup() as tasks:
             watching = tasks.create_task(watch_memory(cluster, peaks))
-            await cluster.open_job(*job)
+            await cluster.open_job(*job, audit_rate=1)
             spec = (await cluster.event(SPONSOR, "plan"))["spec"]
             outcome = await cluster.finish()
             await cluster.command("job", "export", str(outcome.job), "--out", str(tmp_path / "trained"))

@@ -149,7 +149,7 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
     found = [scores(outcome)[f"dialect={name}"] for name in ("plain", "slang", "(missing)")]
     assert found == [(20, 1), (10, 0), (1, 0)]
     assert wording.campaign_options(outcome) == "--want label=good --instructions 'Most needed: dialect=slang'"
-    assert "--balance-by dialect" in wording.job_options(outcome)
+    assert 'balance-by = ["dialect"' in wording.job_options(outcome)
     assert "--want" not in wording.for_card(outcome)
 
 

@@ -78,4 +78,5 @@ def test_the_help_of_job_create_fits_one_screen_and_leads_to_the_rest() -> None:
 def test_whatever_reads_labels_has_the_option_that_a_missing_one_suggests() -> None:
     for path, command in COMMANDS:
         flags = {flag for parameter in command.params for flag in parameter.opts}
-        assert "--label" not in flags or "--skip-unlabeled" in flags, path
+        keys = command.context_settings["obj"].options
+        assert "--label" not in flags or "--skip-unlabeled" in flags or "skip-unlabeled" in keys, path

@@ -8,7 +8,6 @@ import pytest
 from typer.core import TyperOption
 from typer.testing import CliRunner
 
-from hydra_node.cli.console.job_file import overridden_keys
 from hydra_node.cli.main import app as node
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
@@ -21,7 +20,6 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.cli import app as validator
 from tests.support.submissions import read_items
 from tests.unit.cli.commands.test_help import COMMANDS
-from tests.unit.cli.console.test_job_file import parse
 
 CAMPAIGN = "campaign create --reward=1 --reference"
 
@@ -50,7 +48,7 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
 @pytest.mark.parametrize(
     ("app", "arguments", "reason"),
     [
-        (node, "job create --lora=0 --head-only", "--head-only cannot be used with --lora"),
+        (node, "job create --steps=1 --epochs=1", "--epochs cannot be used with --steps"),
         (node, "deploy out --set=a=1 --set=a=2", "a is set more than once"),
         (node, "deploy out --set=token=1 --token=2", "token is set more than once"),
         (node, "gateway --commission=5", "no effect without --stake"),
@@ -84,10 +82,6 @@ def test_a_column_that_a_campaign_does_not_read_cannot_be_named() -> None:
         view = RowView(infer_columns(table))
     with pytest.raises(HydraError, match="--label has no effect"):
         read_items(Path("texts.json"), view, ReadOptions(label="note"))
-
-
-def test_the_keys_of_a_job_file_that_flags_replace_are_known() -> None:
-    assert overridden_keys(parse('data = "a"\nseed = 2\ndrop = ["a"]', "--data=b", "--drop=b")) == ["data", "drop"]
 
 
 def test_training_options_that_undo_each_other_are_refused() -> None:

@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pyarrow as pa
 import pytest
 
+from examples.demo.cluster import with_keys
 from hydra_node import Client, Config, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.roles.sponsor.campaigns.names import as_list
@@ -16,11 +17,16 @@ from tests.unit.cli.commands.test_help import COMMANDS
 CREATE = dict(COMMANDS)["hydra-node", "job", "create"]
 
 
-def key_of(*arguments: str) -> str:
-    """Return the key of the request that `job create` makes of its arguments."""
+def made_of(*arguments: str) -> JobRequest:
+    """Return the request that `job create` makes of its arguments."""
     with patch.object(Client, "create_job") as create_job, CREATE.make_context("create", list(arguments)) as context:
         CREATE.invoke(context)
-    request = create_job.call_args.args[0]
+    request: JobRequest = create_job.call_args.args[0]
+    return request
+
+
+def key_of(*arguments: str) -> str:
+    request = made_of(*arguments)
     return job_key(request, HYDRA_TOKEN, as_list(request.data))
 
 
@@ -35,7 +41,8 @@ def test_only_the_options_and_data_of_the_job_count(tmp_path: Path) -> None:
     folder = folder.rename(tmp_path / "moved")
     (folder / ".DS_Store").write_text("")
     assert key(folder, "--yes", "--no-wait", "--json", "--seed", "1", "--listen", "127.0.0.1:1") == first
-    others = [key(folder, *each) for each in (("--seed", "2"), ("--request-id", "b"), ("--validation-split", "0"))]
+    from_files = [with_keys(tmp_path, [], request_id="b"), with_keys(tmp_path, [], validation_split=0)]
+    others = [key(folder, *each) for each in (("--seed", "2"), *from_files)]
     (folder / "a.csv").write_text("2")
     assert len({first, *others, key(folder), key(folder / "a.csv"), key(tmp_path / "absent")}) == 7
 
@@ -55,10 +62,10 @@ def test_python_finds_the_job_of_the_same_command(tmp_path: Path) -> None:
         reward=5,
         training=TrainingOptions(epochs=2),
         columns=ReadOptions(drop=[]),
-        payment=PaymentOptions(rate="0.10"),
+        payment=PaymentOptions(min_stake="0.10"),
     )
     assert job_key(request, HYDRA_TOKEN, [str(tmp_path)]) == key(
-        tmp_path, "--reward=5.0 HYDRA", "--epochs=2.0", "--rate=0.1"
+        tmp_path, "--reward=5.0 HYDRA", "--epochs=2.0", "--min-stake=0.1"
     )
 
 

@@ -35,7 +35,7 @@ PLAN_WORDING = {
     ),
     Assurance.NONE: (
         "anyone can train and not every step will be replayed, so a stranger can poison the model. "
-        "To prevent false updates, name each --trainer or pass --audit-rate 1"
+        "To prevent false updates, list the trainers in --trainer or pass --audit-rate 1"
     ),
 }
 CARD_WORDING = {

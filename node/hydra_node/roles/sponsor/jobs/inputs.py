@@ -131,7 +131,7 @@ def _check_trainers(count: int, needed: int) -> None:
         raise InvalidOptionError(
             f"the job names {pluralize(count, 'trainer')}, so it could never start",
             expected=f"at least {needed}",
-            remedy="add a --trainer, or lower --min-trainers",
+            remedy="add to --trainer, or lower --min-trainers",
         )
     if count > MAX_NAMED_TRAINERS:
         raise InvalidOptionError(f"the job names {count:,} trainers", expected=f"at most {MAX_NAMED_TRAINERS}")

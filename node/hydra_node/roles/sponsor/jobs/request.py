@@ -46,8 +46,8 @@ class PaymentOptions(Options):
 class JobRequest(Options):
     """A model to train, its data and the reward. The rest is inferred. A paid job publishes the model and data.
 
-    The fields, with those of `columns`, `training` and `payment`, are also the flags of `job create` and the keys of a
-    job file.
+    The fields, with those of `columns`, `training` and `payment`, are also the keys of a job file. The common ones are
+    flags of `job create` too.
     """
 
     model: Annotated["str | Path | nn.Module", COMMON] = AUTO_MODEL
@@ -94,7 +94,7 @@ class JobRequest(Options):
     links: Literal["home", "lan"] | None = None
     """The trainers' network. Default: "home", except on a devnet."""
     local_steps: Annotated[int | None, Meta(ge=1)] = None
-    """Optimizer steps per all-reduce; 1 is synchronous. Default: 1, but with `trainers` it follows from `links`."""
+    """Optimizer steps per all-reduce; 1 is synchronous. Default: 1, but for named trainers it follows from `links`."""
     spec: Annotated[Mapping[str, Any], NO_FLAG] = field(default_factory=dict)
     """Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`."""
     payment: PaymentOptions = field(default_factory=PaymentOptions)

@@ -186,7 +186,7 @@ def _describe_swarm(
         sample_bytes = sum(tensor.nbytes for tensor in plan.examples.tensors.values()) / len(plan.examples)
         lines["browsers"] = phones.describe(spec, plan.micro_batch, plan.samples_per_s, sample_bytes)
     if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
-        lines["hint"] = "for trainers on home links, --links home needs a fraction of this traffic and disk"
+        lines["hint"] = "for trainers on home links, `links='home'` needs a fraction of this traffic and disk"
     return lines
 
 
@@ -240,7 +240,7 @@ def _describe_alternative(plan: JobPlan, needs_of: Callable[[TrainingSpec], Reso
         return f"{mode} ({option}) would need other terms: {error.what}"
     text = f"about {_describe_duration(plan, needs)} for {pluralize(other.seats, 'trainer')} with {mode}: pass {option}"
     if other.local and _assurance(other, plan.trainers, is_hosted=plan.is_hosted) is Assurance.NONE:
-        text += " if you accept that a single false update can then plant a backdoor, or name each --trainer"
+        text += " if you accept that a single false update can then plant a backdoor, or list the trainers in --trainer"
     return text
 
 

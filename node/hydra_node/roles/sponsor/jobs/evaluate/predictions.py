@@ -123,7 +123,7 @@ class _Runner:
             return None
         loss = sum(float(each["loss"]) for each in results)
         if not math.isfinite(loss):
-            raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower --lr")
+            raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower `lr`")
         targets = sum(float(each.get("targets", 1)) for each in results)
         match metric_of(self.recipe):
             case Metric.LOSS:

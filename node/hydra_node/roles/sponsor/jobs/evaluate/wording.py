@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import tomlkit
+
 from hydra_node.datasets.exporting import markdown_cell
 from hydra_node.roles.sponsor.jobs.evaluate.results import (
     MIN_ROWS,
@@ -41,8 +43,8 @@ def sections(outcome: Outcome) -> list[Section]:
 
 
 def job_options(outcome: Outcome) -> str:
-    """Return the options of `job create` that let the model's weakest group count as much as the others, or ""."""
-    return " ".join(terminal.shell_command(["--balance-by", column]) for column in outcome.balance_by)
+    """Return the line of a job file that lets the model's weakest group count as much as the others, or ""."""
+    return tomlkit.dumps({"balance-by": outcome.balance_by}).strip() if outcome.balance_by else ""
 
 
 def campaign_options(outcome: Outcome) -> str:
@@ -66,7 +68,9 @@ def for_terminal(outcome: Outcome) -> str:
     widths = [max(map(len, column)) for column in zip(*(row for table in tables for row in table), strict=True)]
     findings = _findings(outcome)
     if outcome.balance_by:
-        findings.append(f"if the training data has few such rows, first train again with: {job_options(outcome)}")
+        findings.append(
+            f"if the training data has few such rows, first train again with this --file: {job_options(outcome)}"
+        )
     options = campaign_options(outcome)
     if options:
         findings.append(f"for the next campaign: {options}")

@@ -52,7 +52,7 @@ def describe_results(curve: ValidationCurve, checkpoint: str) -> list[str]:
     if point != curve.best or not trained:
         return lines
     if not curve.beats_start:
-        lines.append("warning: no checkpoint beats the start; try a lower --lr, fewer --epochs or more data")
+        lines.append("warning: no checkpoint beats the start; try a lower `lr`, fewer --epochs or more data")
     if point == start:
         lines.append("training has diverged, so this is the model before its first step")
     elif curve.criterion is Criterion.LATEST:
