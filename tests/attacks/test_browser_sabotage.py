@@ -23,7 +23,7 @@ from tests.support.validator.audited_job import STAKE, audited_job
 from tests.support.validator.validators import HYDRA, World, running_world
 
 JOB = {
-    "micro_batch": 2, "steps": 30, "global_batch": 400, "audit_rate": 1, "rate": HYDRA // 10**6,
+    "micro_batch": 2, "steps": 30, "global_batch": 400, "audit_rate": 1, "rate": HYDRA // 10**3,
     "min_trainers": 2, "shares": "equal", "browsers": True,
 }  # fmt: skip
 
