@@ -96,6 +96,8 @@ def hydra_node_command() -> str:
 def summarize_event(event: Event) -> str:
     """Summarize an event, e.g. "step 63, loss 0.412, share 128"."""
     kind = str(event.get("event", "")).replace("_", " ")
+    if kind == "notice":
+        return printable(str(event["message"]))
     facts = {key: _short(event[key]) for key in _SHOWN if event.get(key) is not None}
     head = f"{kind} {facts.pop(kind)}" if kind in facts else kind
     return ", ".join([head, *(f"{key} {value}" for key, value in facts.items())])

@@ -3,14 +3,17 @@
     for event in job.watch():
         match event:
             case events.Progress(steps=steps): ...
-            case events.Refunded(amount_wei=wei): ...
+            case events.Notice(topic=events.Topic.MODEL_PINNED, details={"cid": cid}): ...
+
+An event has a class of its own only if code reacts to its fields. Every other event is a `Notice`, whose `Topic` is its
+name in JSON. A notice has a topic of its own only if programs wait for it, or if it is a command's result.
 
 A field's suffix gives its unit: `_wei` is the token's smallest unit, and `_at` is a Unix time on the chain's clock.
 """
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from enum import StrEnum, auto
 from typing import Any
 
@@ -27,6 +30,7 @@ class _Subject(msgspec.Struct, frozen=True, kw_only=True, tag_field="event", tag
     job: int | None = None
     round: int | None = None
     submission: int | None = None
+    details: Mapping[str, Any] = {}
 
 
 class Event(_Subject, frozen=True):
@@ -37,6 +41,7 @@ class Event(_Subject, frozen=True):
         job: The number of the job or campaign that the event concerns, if any.
         round: The number of the voting round that the event concerns, if any.
         submission: The number of the submission that the event concerns, if any.
+        details: Further values for scripts, such as a CID. In JSON, they appear beside the other fields.
     """
 
     message: str
@@ -47,11 +52,11 @@ class Event(_Subject, frozen=True):
         return str(self.__struct_config__.tag)
 
     def fields(self) -> dict[str, Any]:
-        """Return the fields by name, without the subjects that the event does not have."""
+        """Return the fields and the `details` by name, without the subjects that the event does not have."""
         values = msgspec.structs.asdict(self)
-        return {
-            name: each for name, each in values.items() if each is not None or name not in _Subject.__struct_fields__
-        }
+        details = values.pop("details")
+        absent = {name for name in _Subject.__struct_fields__ if values.get(name) is None}
+        return {name: each for name, each in values.items() if name not in absent} | dict(details)
 
     def to_json(self) -> str:
         """Return the line that `--json` prints."""
@@ -66,37 +71,36 @@ Listener = Callable[[Event], object]
 
 
 class Topic(StrEnum):
-    """What a `Notice` is about."""
+    """What a `Notice` is about. The comments in the source name the keys of each topic's `details`."""
 
+    NOTICE = auto()  # meant only for people
     # Anybody
     CHAIN_UNAVAILABLE = auto()
-    CLAIM_REFUSED = auto()
     DELAYED = auto()  # a failure is tried again until it has passed
     DISK_FULL = auto()
+    IN_BACKGROUND = auto()  # a node has taken over the wallet's duties; details: pid
     INTERRUPTED = auto()
     NOTHING_TO_CLAIM = auto()
+    PENDING = auto()  # a result that may pay this wallet is not final yet; details: final_at
     REPLICATED = auto()  # validators hold the data, so its owner may go offline
+    SERVING = auto()  # the wallet's node serves peers; details: address, data_dir
+    UNSTAKING = auto()  # details: amount_wei, role, ready_at
+    VOLUNTEER_STARTED = auto()  # details: pid, stake_wei
     # A sponsor
-    COLUMN_PUBLISHED = auto()
-    ITEMS_FLAGGED = auto()
-    ITEMS_LEFT_OUT = auto()
-    ITEMS_WITHDRAWN = auto()
-    WITHDRAWALS_UNKNOWN = auto()
+    CAMPAIGN_CREATED = auto()  # details: campaign, reward_wei, resumed
+    CANCELED = auto()  # details: until_at, the time until which work is still paid
+    JOB_CREATED = auto()  # details: reward_wei, and resumed, which is true if an equal request had opened the job
+    JOB_SETTLED = auto()  # details: state, which is SETTLED or REFUNDED
+    MODEL_MEASURED = auto()  # details: metrics, before and after training
+    MODEL_PINNED = auto()  # the wallet's node has stored the trained parameters; details: cid
+    WAITING_FOR_COMMITTEE = auto()
     KEEP_RUNNING = auto()
-    MODEL_NOT_PINNED = auto()
-    NOT_EVALUATED = auto()
-    NOT_MODERATED = auto()
     READS_PADDING = auto()
-    ROUNDED_WEIGHTS = auto()
-    SENSITIVE_TO_ROUNDING = auto()
-    SHORT_DURATION = auto()
-    SHORT_WINDOW = auto()
-    STAKE_TOO_HIGH = auto()
-    TEST_SET = auto()
     UNSERVED = auto()  # too few validators or trainers for a job or campaign that is about to be opened
-    UNUSUAL_SCALE = auto()
     # A contributor
-    FORGOTTEN = auto()  # a submission was revoked, and its data was deleted on this machine
+    PROPOSED = auto()  # the scores can be appealed; details: until_at
+    REVEAL_DUE = auto()  # the bond is lost unless the data is revealed in time; details: reveal_until_at
+    SUBMISSION_COMMITTED = "committed"  # details: cid, items, fee_wei; `RESUMED` if it was committed before
     SUBMISSION_REVEALED = "revealed"  # validators can now fetch the data
     # A trainer
     AWAITING_COMMITTEE = auto()
@@ -109,47 +113,52 @@ class Topic(StrEnum):
     LIAR_TRACED = auto()  # a gateway has found the browser that got it convicted
     EXPELLED = auto()
     FETCHING = auto()  # a job's model and data are being downloaded
+    FETCHING_CHECKPOINT = auto()  # details: steps
+    GATEWAY_RESULT = auto()  # details: browsers_wei, own_wei, delegated, checked, banned
     HANDOVER_FAILED = auto()
-    JOB_EXPIRED = auto()
     JOB_FAILED = auto()
-    LEAVE_FAILED = auto()
+    LAUNCH = auto()  # the committee has started or restarted the training; details: launch, steps
     LEFT = auto()
-    LOW_SHARE = auto()  # the trainer contributes far fewer samples to each step than an equal share
     PASSED_OVER = auto()
     PAUSED = auto()
     PREFETCHED = auto()
+    RESULT_ADVERSE = auto()  # a result that slashes or underpays this trainer can be appealed; details: until_at
     RESUMED = auto()
     SETTLEMENT_UNAVAILABLE = auto()
+    TRAINED = auto()  # the last step is committed; details: digest
+    TRAINER_STARTED = auto()  # details: peer
     WAITING = auto()
     WORK_OMITTED = auto()  # the swarm has left out so many of this trainer's samples that it pauses
     # Whoever verifies a job
+    ACCUSED = auto()  # details: number, cid, bond_wei
+    FALSE_STEP = auto()  # details: step, culprits, and the checkpoint that was last proved true
     INVALID_CERTIFICATE = auto()
-    NOBODY_TO_ACCUSE = auto()
+    JUDGED = auto()  # details: number, outcome
+    MAY_ACCUSE = auto()  # details: bond_wei, command
+    REPLAY_PLANNED = auto()  # details: stretches, workers
     REPLAYING = "progress"
+    VERIFIED = auto()  # details: first, stop, state, model
+    VERIFYING = auto()  # details: source, which is "initial", "saved", "kept" or "validator"
     # Of `TokensMoved`
     APPEALED = auto()  # paid for a jury to repeat a round
     CLAIMED = auto()  # the reward for work or data has reached the wallet
     COLLECTED = auto()  # fees, refunds and bonds have reached the wallet
     GAS_SENT = auto()  # the amount is in the chain's native coin
+    REFUNDED = auto()  # a job has ended, and what it did not spend has returned to its sponsor
     RELEASED = auto()  # stake that jobs or accusations had allocated is free again
     SENT = auto()
     STAKED = auto()
     WITHDRAWN = auto()  # unbonded stake has returned to the wallet
-    # Of a `Deadline`
-    CANCELED = auto()  # the sponsor has canceled a job, whose work is paid until then
-    PROPOSED = auto()  # a campaign's scores can be appealed until then
-    RESULT_ADVERSE = auto()  # a result that slashes or underpays this trainer can be appealed until then
-    WAITING_FOR_COMMITTEE = auto()  # validators can accept the job until then
-    # Of `DatasetStored`
+    # A dataset is on this machine; details: cid, items
     DATASET_BUILT = "dataset"  # the items that a campaign's review keeps, together with its reference
     DATASET_CREATED = "created"  # imported from local data
     DATASET_EXPORTED = "pulled"  # written to a file or folder
 
 
 class Notice(Event, frozen=True):
-    """A change or a warning. Its `kind` is its `topic`, and subclasses add figures."""
+    """A change or a warning. Its `kind` is its `topic`."""
 
-    topic: StrEnum
+    topic: StrEnum = Topic.NOTICE
 
     @property
     def kind(self) -> str:
@@ -159,20 +168,8 @@ class Notice(Event, frozen=True):
 class TokensMoved(Notice, frozen=True):
     """The wallet has paid, received, staked or freed `amount_wei`, as the `topic` says."""
 
+    topic: StrEnum
     amount_wei: int
-
-
-class Deadline(Notice, frozen=True):
-    """Something is possible until `until_at`, such as an appeal. The `topic` says what."""
-
-    until_at: int
-
-
-class DatasetStored(Notice, frozen=True):
-    """This machine has the dataset `cid` with this many `items`. The `topic` says how it came about."""
-
-    cid: str
-    items: int
 
 
 class Note(Event, frozen=True):
@@ -192,20 +189,6 @@ def show(event: Event) -> None:
 # Tokens
 
 
-class Unstaking(Event, frozen=True):
-    """Stake has begun to unbond, and can be withdrawn from `ready_at` on."""
-
-    amount_wei: int
-    role: str
-    ready_at: int
-
-
-class Pending(Event, frozen=True):
-    """A result that may pay this wallet becomes final at `final_at`, unless it is appealed."""
-
-    final_at: int
-
-
 class Locked(Event, frozen=True):
     """The contracts hold something for this wallet, until `until_at` at the latest if that is known."""
 
@@ -217,22 +200,6 @@ class Departure(Event, frozen=True):
 
     locked: list[Locked]
     tokens_wei: int
-
-
-# The node
-
-
-class Serving(Event, frozen=True):
-    """The wallet's node serves peers at the multiaddr `address`."""
-
-    address: str
-    data_dir: str
-
-
-class InBackground(Event, frozen=True):
-    """The process `pid` has taken over the wallet's duties, and exits when none is left."""
-
-    pid: int
 
 
 # Sponsors
@@ -284,21 +251,6 @@ class Plan(Event, frozen=True, kw_only=True):
     disk_bytes: int | None = None
 
 
-class JobCreated(Event, frozen=True):
-    """A training job is open, and its reward is in escrow. If `resumed`, an equal request had opened it before."""
-
-    reward_wei: int
-    resumed: bool = False
-
-
-class CampaignCreated(Event, frozen=True):
-    """The campaign with the number `campaign` is open, and its reward is in escrow."""
-
-    campaign: int
-    reward_wei: int
-    resumed: bool = False
-
-
 class Progress(Event, frozen=True):
     """A job's phase or its number of certified `steps` has changed. The chain counts one step for each all-reduce.
 
@@ -307,24 +259,6 @@ class Progress(Event, frozen=True):
 
     steps: int
     loss: float | None = None
-
-
-class JobSettled(Event, frozen=True):
-    """A training job has ended in the `state` SETTLED or REFUNDED."""
-
-    state: str
-
-
-class Refunded(Event, frozen=True):
-    """A job has ended, and what it did not spend has returned to its sponsor."""
-
-    amount_wei: int
-
-
-class ModelPinned(Event, frozen=True):
-    """The wallet's node has stored a job's trained parameters."""
-
-    cid: str
 
 
 class ModelExported(Event, frozen=True, tag="model"):
@@ -348,12 +282,6 @@ class Validated(Event, frozen=True):
     is_best: bool
 
 
-class ModelMeasured(Event, frozen=True):
-    """A job's model was run on its validation split. `metrics` has the results `before` and `after` training."""
-
-    metrics: dict[str, dict[str, float]]
-
-
 class Evaluated(Event, frozen=True):
     """A job's model was run on a test set. `outcome` has the fields of an `Outcome`, as JSON values."""
 
@@ -361,36 +289,6 @@ class Evaluated(Event, frozen=True):
 
 
 # Contributors
-
-
-class SubmissionCommitted(Event, frozen=True, tag="committed"):
-    """The chain holds a commitment to the data, and the bond is at stake."""
-
-    cid: str
-    items: int
-    fee_wei: int
-
-
-class SubmissionResumed(SubmissionCommitted, frozen=True, tag="resumed"):
-    """The same data was committed before, so nothing more is paid."""
-
-
-class RevealDue(Event, frozen=True):
-    """The data must be revealed once its commitment is final and before this time, or the bond is lost."""
-
-    reveal_until_at: int
-    bond_wei: int
-
-
-class RevealInterrupted(RevealDue, frozen=True, tag="interrupted"):
-    """The wait for the reveal was interrupted, so another call or a node must make it."""
-
-
-class BondSettled(Event, frozen=True):
-    """A submission's bond was `returned`, or else burned."""
-
-    bond_wei: int
-    returned: bool
 
 
 class Scored(Event, frozen=True):
@@ -405,31 +303,12 @@ class Scored(Event, frozen=True):
 # Trainers
 
 
-class TrainerStarted(Event, frozen=True):
-    """A trainer is online under the peer ID `peer`."""
-
-    peer: str
-
-
 class Joined(Event, frozen=True):
     """The trainer has joined a job of `steps` all-reduces, which pays `rate_wei` for each certified sample."""
 
     steps: int
     local_steps: int
     rate_wei: int
-
-
-class Launch(Event, frozen=True):
-    """The committee has started or restarted the training, after `steps` certified steps."""
-
-    launch: int
-    steps: int
-
-
-class FetchingCheckpoint(Event, frozen=True):
-    """The state after `steps` steps is being downloaded."""
-
-    steps: int
 
 
 class Step(Event, frozen=True, kw_only=True):
@@ -456,22 +335,6 @@ class Step(Event, frozen=True, kw_only=True):
     peers: int
     contributors: int
     digest: str
-
-
-class Trained(Event, frozen=True):
-    """The last step is committed, and leads to the state with this `digest`."""
-
-    steps: int
-    digest: str
-
-
-class PaySettled(Event, frozen=True, tag="round_settled"):
-    """A final round pays `account` for `samples` in all, and names any `offense`. No round follows the `last`."""
-
-    last: bool
-    account: str
-    samples: int
-    offense: str
 
 
 class Done(Event, frozen=True):
@@ -508,13 +371,6 @@ class AwaitingFunds(Event, frozen=True):
     needs_gas: bool
 
 
-class VolunteerStarted(Event, frozen=True):
-    """The daemon runs as the process `pid`. It trains with `stake_wei` at stake, or only serves if that is 0."""
-
-    pid: int
-    stake_wei: int
-
-
 class DashboardStarted(Event, frozen=True, tag="dashboard"):
     """The dashboard is served at `url`, which contains an access token unless there is a password.
 
@@ -531,77 +387,3 @@ class GatewayStarted(Event, frozen=True, tag="gateway"):
     url: str
     port: int
     peer: str
-
-
-class GatewayResult(Event, frozen=True):
-    """How a job's pay was divided, and the samples that the gateway `computed`, `delegated` and `checked`.
-
-    `banned` is the number of browsers that returned a false result.
-    """
-
-    browsers_wei: int
-    own_wei: int
-    computed: int
-    delegated: int
-    checked: int
-    banned: int
-
-
-# Verification of a job
-
-
-class Verifying(Event, frozen=True):
-    """A replay starts at `step`, from a state whose `source` is "initial", "saved", "kept" or "validator"."""
-
-    step: int
-    stop: int
-    source: str
-
-
-class ReplayPlanned(Event, frozen=True):
-    """Checkpoints divide a replay into `stretches`, of which `workers` are replayed at a time."""
-
-    stretches: int
-    workers: int
-
-
-class Verified(Event, frozen=True):
-    """The steps from `first` to before `stop` are true. They lead to the digest `state`, and to any `model`."""
-
-    first: int
-    stop: int
-    state: str
-    model: str | None
-
-
-class FalseStep(Event, frozen=True):
-    """A certified step is false. `culprits` has the offense of each wallet.
-
-    `checkpoint` is the optimizer step of the last kept checkpoint that the replay has proved true, if any.
-    """
-
-    step: int
-    culprits: dict[str, str]
-    checkpoint: int | None
-
-
-class MayAccuse(Event, frozen=True):
-    """The false step can still be accused, with this `command`."""
-
-    bond_wei: int
-    command: str
-
-
-class Accused(Event, frozen=True):
-    """The accusation with this `number` is on chain."""
-
-    number: int
-    cid: str
-    bond_wei: int
-
-
-class Judged(Event, frozen=True):
-    """A final round has decided the accusation with this `number`."""
-
-    number: int
-    outcome: str

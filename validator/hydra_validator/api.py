@@ -7,7 +7,7 @@ from msgspec import Meta
 
 from hydra_node.chain.enums import Role
 from hydra_node.client.client import Client
-from hydra_node.events import Listener
+from hydra_node.events import Listener, Notice
 from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
 from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.session.node import WalletNode
@@ -21,7 +21,7 @@ from hydra_validator import validator
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Opinion, Services
 from hydra_validator.committee.policy import Policy
-from hydra_validator.events import ResultChecked, ValidatorStarted
+from hydra_validator.events import ResultChecked, ValidatorTopic
 from hydra_validator.validator import Validator
 
 
@@ -92,7 +92,8 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
         async with node.exclusive(chain, PeerOptions(relay_limit=RELAY_SPEED), is_protected=True) as (host, me):
             me.update(validates=True)
             text = f"validator {chain.address} at {host.address}"
-            report(ValidatorStarted(text, chain.address, str(host.peer_id), str(host.address)))
+            details = {"address": chain.address, "peer": str(host.peer_id), "listen": str(host.address)}
+            report(Notice(text, ValidatorTopic.VALIDATOR_STARTED, details=details))
             services = replace(Services.create(host, chain, report, device, ray), is_retiring=me.must_retire)
             is_automatic = not (options.no_announce or session.config.announce)
             await Validator(services, node.secrets(), total, policy, agent_class, is_automatic).run()

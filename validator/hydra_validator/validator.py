@@ -23,7 +23,6 @@ from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Judge, Opinion, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.committee.votes import proposal_of
-from hydra_validator.events import ValidatorTopic
 
 MIN_CHECK_SECONDS = 60
 
@@ -108,7 +107,7 @@ class Validator:
             rendezvous.announce(client, host.identity, host.address)
         else:
             text = f"{host.address.host} is not public, so this validator may miss work; pass --listen and --announce"
-            self.services.report(Notice(text, ValidatorTopic.NOT_ANNOUNCED))
+            self.services.report(Notice(text))
 
 
 def judge_for(services: Services, job_id: int) -> Judge:

@@ -113,11 +113,9 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
 def _state_after(event: Event) -> TrainerState | None:
     """Return the state that an event begins. Most begin none, such as those about the pay of an earlier job."""
     match event:
-        case (
-            events.FetchingCheckpoint() | Notice(topic=Topic.FETCHING | Topic.BENCHMARK | Topic.RESUMED | Topic.SEATED)
-        ):
+        case Notice(topic=Topic.FETCHING | Topic.FETCHING_CHECKPOINT | Topic.BENCHMARK | Topic.RESUMED | Topic.SEATED):
             return TrainerState.PREPARING
-        case events.Joined() | events.Trained() | Notice(topic=Topic.WORK_OMITTED | Topic.AWAITING_SEAT):
+        case events.Joined() | Notice(topic=Topic.TRAINED | Topic.WORK_OMITTED | Topic.AWAITING_SEAT):
             return TrainerState.WAITING
         case Notice(topic=Topic.WAITING | Topic.PASSED_OVER | Topic.AWAITING_COMMITTEE | Topic.AWAITING_SETTLEMENT):
             return TrainerState.WAITING

@@ -15,7 +15,7 @@ from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.events import AwaitingFunds, Busy, TokensMoved, Topic, VolunteerStarted
+from hydra_node.events import AwaitingFunds, Busy, Notice, TokensMoved, Topic
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
@@ -76,7 +76,7 @@ def start_training(
     text = "this computer now takes jobs in the background; see: hydra-node volunteer status"
     if paused := pause.current(home):
         text = f"the trainer runs, but {paused}; to continue: hydra-node volunteer resume"
-    session.report(VolunteerStarted(text, pid, staked))
+    session.report(Notice(text, Topic.VOLUNTEER_STARTED, details={"pid": pid, "stake_wei": staked}))
     return pid
 
 
@@ -100,7 +100,7 @@ def start_serving(session: Session) -> int:
         record = background.ensure_running(session, Mode.SERVE)
     caveat = "" if record.unlocked else f"; {CANNOT_SIGN}"
     text = f"the node runs as process {record.pid}, and does not train{caveat}; see: {node.status_command}"
-    session.report(VolunteerStarted(text, record.pid, stake_wei=0))
+    session.report(Notice(text, Topic.VOLUNTEER_STARTED, details={"pid": record.pid, "stake_wei": 0}))
     return record.pid
 
 

@@ -15,7 +15,7 @@ from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.governor import Governor
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
+from hydra_node.events import Event, Joined, Listener, Notice, Step, Topic
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.node.peer import PeerOptions
 from hydra_node.p2p.tasks import in_background
@@ -72,7 +72,8 @@ def launch(session: Session, client: ChainClient, options: TrainerOptions, limit
 
     async def work(report: Listener) -> None:
         async with WalletNode(session).exclusive(client, TRAINER_PEER) as (host, me):
-            report(TrainerStarted(f"peer {host.peer_id} at {host.address}", str(host.peer_id)))
+            peer = str(host.peer_id)
+            report(Notice(f"peer {peer} at {host.address}", Topic.TRAINER_STARTED, details={"peer": peer}))
             await train_within(limits, host, client, options, wallet=session.wallet_name, me=me, report=report)
 
     return session.start(work, daemon=client)

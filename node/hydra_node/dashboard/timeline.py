@@ -151,16 +151,14 @@ def _accusations(view: ChainView, number: int) -> Iterator[Mark]:
         step = certified.certificate.step if certified else 0
         outcome = outcome_of(history, accused)
         text = f"An accusation by {view.name(accused.accuser)} {outcome}"
-        if outcome is AccusationOutcome.OPEN:
-            yield step, events.Accused(text, accused.number, accused.cid, accused.bond)
-        else:
-            yield step, events.Judged(text, accused.number, outcome.name.lower())
+        topic = events.Topic.ACCUSED if outcome is AccusationOutcome.OPEN else events.Topic.JUDGED
+        yield step, events.Notice(text, topic)
 
 
 def _restarts(view: ChainView, number: int) -> Iterator[Mark]:
     restarts = head_of(view.history, number).restarts[1:]  # the first launch is the start
-    for launch, restart in enumerate(restarts, start=2):
+    for restart in restarts:
         text = "Validators restarted the training"
         if restart.launch.expelled:
             text += " and expelled " + ", ".join(map(view.name, restart.launch.expelled))
-        yield restart.step, events.Launch(text, launch, restart.step)
+        yield restart.step, events.Notice(text, events.Topic.LAUNCH)

@@ -70,7 +70,7 @@ class GradientCheck(NamedTuple):
                 f"warning: rounding to 12 bits moves this model's first gradient by {self.distance:.0%}, so it may "
                 "learn less than in float32; try a short job first, or choose another model"
             )
-            found.append(Notice(text, Topic.SENSITIVE_TO_ROUNDING))
+            found.append(Notice(text))
         if self.reads_padding:
             text = (
                 "warning: this model's outputs depend on how far a text is padded, as they do in PyTorch, "

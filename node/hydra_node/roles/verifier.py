@@ -8,7 +8,6 @@ from functools import partial
 
 import joblib
 
-from hydra_node import events
 from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -186,8 +185,7 @@ class JobVerification:
         if progress is None:
             progress = VerifiedState(0, await asyncio.to_thread(TrainState.initial, certified.model.program))
             source, origin = "initial", "the initial weights"
-        step = progress.state.step
-        self.report(events.Verifying(f"starting at step {step:,} from {origin}", step=step, stop=stop, source=source))
+        self._tell(Topic.VERIFYING, f"starting at step {progress.state.step:,} from {origin}", source=source)
         return progress
 
     async def _local_workers(
@@ -216,6 +214,10 @@ class JobVerification:
         inputs = await asyncio.to_thread(ray_workers.SharedInputs.upload, certified.ipfs, certified.spec)
         return [partial(ray_workers.ray_worker, certified, inputs, worker_bytes)] * count
 
+    def _tell(self, topic: Topic, text: str, **details: object) -> None:
+        """Report a notice about the job, with the `details` that scripts read."""
+        self.report(Notice(text, topic, job=self.number, details=details))
+
     def _report_plan(self, stretch_count: int, at_once: int, place: str) -> None:
         text = f"replaying {stretch_count} stretches between checkpoints, {at_once} at a time {place}"
         if stretch_count == 1:
@@ -223,7 +225,7 @@ class JobVerification:
                 f"replaying serially {place}, because no kept checkpoint divides the remaining steps; "
                 "a sponsor's machine keeps checkpoints while it follows the job"
             )
-        self.report(events.ReplayPlanned(text, job=self.number, stretches=stretch_count, workers=at_once))
+        self._tell(Topic.REPLAY_PLANNED, text, stretches=stretch_count, workers=at_once)
 
     def _report_success(self, progress: VerifiedState, model: str | None) -> None:
         stop = progress.state.step
@@ -231,7 +233,7 @@ class JobVerification:
         text = f"steps {progress.since:,} to {stop - 1:,} are true, and lead to the state {digest}"
         if model:
             text += f"\nthe published model {model} holds these parameters"
-        self.report(events.Verified(text, job=self.number, first=progress.since, stop=stop, state=digest, model=model))
+        self._tell(Topic.VERIFIED, text, first=progress.since, stop=stop, state=digest, model=model)
 
     def _blame_committee(self, fault: str) -> None:
         text = (
@@ -249,20 +251,18 @@ class JobVerification:
         if checkpoint is not None:
             model = f"job:{self.number}@{checkpoint}"
             text += f"\nto continue from the last true kept checkpoint, create a job with --model {model}"
-        self.report(events.FalseStep(text, job=self.number, step=state.step, culprits=culprits, checkpoint=checkpoint))
+        self._tell(Topic.FALSE_STEP, text, step=state.step, culprits=culprits, checkpoint=checkpoint)
 
         at_stake = await asyncio.to_thread(self._stake_of, list(culprits))
         if not at_stake:
-            self.report(
-                Notice("it is too late to accuse: no culprit has stake left in this job", Topic.NOBODY_TO_ACCUSE)
-            )
+            self.report(Notice("it is too late to accuse: no culprit has stake left in this job"))
         elif self.may_accuse:
             await self._accuse(host, false_step, state)
         else:
             bond = await asyncio.to_thread(self.client.training.bond_of, self.number)
             command = f"hydra-node job verify {self.number} --steps {state.step}:{state.step + 1} --accuse"
             text = f"to accuse it for a bond of {self.client.currency.format(bond, 'up')}, run: {command}"
-            self.report(events.MayAccuse(text, job=self.number, bond_wei=bond, command=command))
+            self._tell(Topic.MAY_ACCUSE, text, bond_wei=bond, command=command)
 
     def _stake_of(self, wallets: list[str]) -> int:
         """Return the stake that an accusation of some trainers could still slash, in wei."""
@@ -276,7 +276,7 @@ class JobVerification:
         cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.charge, state, tag)
         accused = await asyncio.to_thread(self._send_accusation, cid)
         text = f"accusation {accused.number} by {accused.accuser} names this step; serving it until it is judged"
-        self.report(events.Accused(text, job=self.number, number=accused.number, cid=cid, bond_wei=accused.bond))
+        self._tell(Topic.ACCUSED, text, number=accused.number, cid=cid, bond_wei=accused.bond)
 
         def is_judged(_job: object) -> bool:
             return outcome_of(self.client.history, accused) is not AccusationOutcome.OPEN
@@ -290,7 +290,7 @@ class JobVerification:
             bond = self.client.currency.format(accused.bond, "exact")
             unstake = self.client.command(f"unstake {terminal.quote(bond)}")
             text += f"; to get the bond back, run: {unstake}"
-        self.report(events.Judged(text, job=self.number, number=accused.number, outcome=outcome.name.lower()))
+        self._tell(Topic.JUDGED, text, number=accused.number, outcome=outcome.name.lower())
 
     def _send_accusation(self, cid: str) -> Accused:
         """Return this wallet's accusation that names a file. Unless one stands, stake the bond and make it."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.events import Event, InBackground, Listener, Serving
+from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.tasks import TaskOwner, in_background
 from hydra_node.session import peer_key
@@ -166,7 +166,8 @@ class WalletNode:
         @contextlib.asynccontextmanager
         async def run_node() -> AsyncIterator[Host]:
             async with self.running(client, options, on_idle=on_idle) as host:
-                report(Serving(f"serving at {host.address}{caveat}", str(host.address), str(self.folder)))
+                details = {"address": str(host.address), "data_dir": str(self.folder)}
+                report(Notice(f"serving at {host.address}{caveat}", Topic.SERVING, details=details))
                 yield host
 
         with self._register(Rank.SERVICE, client) as me:
@@ -179,7 +180,7 @@ class WalletNode:
         record = self.session.daemon.ensure_running(self.session)
         does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
         text = f"a background node {does}; see: {self.status_command}"
-        report(InBackground(text, record.pid, job=job, submission=submission))
+        report(Notice(text, Topic.IN_BACKGROUND, job=job, submission=submission, details={"pid": record.pid}))
 
     def _register(self, rank: Rank, client: ChainClient | None) -> contextlib.AbstractContextManager[Registration]:
         unlocked = client is not None and client.sender is not None

@@ -36,12 +36,12 @@ def test_campaign_list_shows_titles(hydra: Command) -> None:
     assert TITLE in hydra("job", "list").stdout
 
 
-def commit_and_crash(home: Path, campaign: str, file: str) -> events.RevealDue:
+def commit_and_crash(home: Path, campaign: str, file: str) -> events.Event:
     """Stop between the commitment and the reveal, which on a local chain follow each other at once."""
-    seen: list[events.RevealDue] = []
+    seen: list[events.Event] = []
 
     def crash(event: events.Event) -> None:
-        if isinstance(event, events.RevealDue) and not seen:
+        if event.kind == "reveal_due" and not seen:
             seen.append(event)
             raise ZeroDivisionError
 
@@ -55,7 +55,9 @@ def test_an_interrupted_submission_resumes(home: Path, hydra: Command, campaign:
     data = save(tmp_path / "data.npz", 100, 150)
     due = commit_and_crash(home, campaign, data)
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
-    assert [(item["state"], item["reveal_until_at"]) for item in listed] == [("committed", due.reveal_until_at)]
+    assert [(item["state"], item["reveal_until_at"]) for item in listed] == [
+        ("committed", due.details["reveal_until_at"])
+    ]
     with started(home, "data", "submit", "--campaign", campaign, "--file", data) as contributor:
         told = until(contributor.stdout, "revealed")
         assert [event["event"] for event in told] == ["resumed", "reveal_due", "revealed"]
@@ -89,7 +91,7 @@ def test_a_missed_reveal_frees_its_place(home: Path, hydra: Command, campaign: s
     command = ("data", "submit", "--campaign", campaign, "--file")
     due = commit_and_crash(home, campaign, late)
     assert "covers 20 more items, not 30" in hydra(*command, other).stderr
-    advance_time(home, due.reveal_until_at)
+    advance_time(home, due.details["reveal_until_at"])
     with started(home, *command, late) as contributor:
         until(contributor.stdout, "revealed")
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]

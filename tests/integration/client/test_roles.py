@@ -23,7 +23,6 @@ from hydra_node.protocol.jobs import rendezvous
 from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
-from hydra_validator.events import ValidatorStarted
 from tests.support.commands import PASSWORD, save
 from tests.support.p2p.peers import until
 from tests.support.paths import ROOT
@@ -187,15 +186,15 @@ def test_a_trainer_limits_strangers_and_leaves_relaying_to_validators(
         nodes[node.peer_id] = node
         return discover_peers(node, client)
 
-    def node_of(operation: Operation[None], started: type[events.TrainerStarted | ValidatorStarted]) -> PeerNode:
-        return next(nodes[event.peer] for event in operation.watch() if isinstance(event, started))
+    def node_of(operation: Operation[None], started: str) -> PeerNode:
+        return next(nodes[event.fields()["peer"]] for event in operation.watch() if event.kind == started)
 
     monkeypatch.setattr(rendezvous, "discover_peers", observe)
     Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     tom, vera = (funded(homes[0], name) for name in ("tom", "vera"))
     with hydra_validator.run(vera, stake=900, no_announce=True) as validating, tom.train(stake=100) as training:
-        validator = node_of(validating, ValidatorStarted)
-        trainer = node_of(training, events.TrainerStarted)
+        validator = node_of(validating, "validator_started")
+        trainer = node_of(training, "trainer_started")
         assert validator.relay.enabled and not validator.stranger_uploads.limited
         assert trainer.stranger_uploads.limited and not trainer.relay.enabled
         next(event for event in validating.watch() if event.kind == "staked")
@@ -206,7 +205,7 @@ def test_no_bond_is_left_without_its_reveal(homes: list[Path], tmp_path: Path) -
     """Ada waits for only the first of two submissions, and Ben's listener fails once his bond is at stake."""
 
     def fail_after_the_commitment(event: events.Event) -> None:
-        if isinstance(event, events.SubmissionCommitted):
+        if event.kind == "committed":
             raise ZeroDivisionError
 
     files = [save(tmp_path / f"{start}.npz", start, start + 100) for start in range(0, 400, 100)]

@@ -36,7 +36,6 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, Services, VoteInputs
 from hydra_validator.committee.policy import Policy
-from hydra_validator.events import Checked
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.validator.bad_voters import Lazy
@@ -124,8 +123,8 @@ class Scenario:
     ) -> AsyncIterator[None]:
         def report(event: Any) -> None:
             self.logged.append(event.kind)
-            if isinstance(event, Checked):
-                self.opinions.append(event.check)
+            if event.kind == "checked":
+                self.opinions.append(event.details["check"])
 
         watch, secrets = Watch(client, report), SecretStore(self.world.folder / client.address)
         folder = self.world.folder / "hosts" / client.address

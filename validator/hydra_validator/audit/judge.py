@@ -37,7 +37,7 @@ from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_of
 from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs
 from hydra_validator.committee.retention import keep
-from hydra_validator.events import Audited, ValidatorTopic
+from hydra_validator.events import ValidatorTopic
 
 KEPT_CONVICTIONS = 8  # of one job, since a sponsor who sets a tiny stake could otherwise fill the disk with them
 
@@ -180,7 +180,7 @@ class TrainingJudge(Judge):
                 opinion = await self._check_without_model(round_, reports, proposal.result)
                 if opinion.warrants_appeal:
                     return opinion
-            self._report(Notice(f"could check only the pay: {error}", ValidatorTopic.INPUT_MISSING))
+            self._report(Notice(f"could check only the pay: {error}"))
             return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.UNKNOWN
         if await self._publish(theirs, pay) != proposal.result:
             # The jury may have reimbursed the challenger, which depends on the committee's inputs.
@@ -234,9 +234,7 @@ class TrainingJudge(Judge):
                 trace = await round_.trace()
         except (HydraError, OSError) as error:  # OSError covers the timeout and a full disk
             reason = str(error) or "timed out"
-            self._report(
-                Notice(f"voting without a witness, which forfeits the fee: {reason}", ValidatorTopic.NO_WITNESS)
-            )
+            self._report(Notice(f"voting without a witness, which forfeits the fee: {reason}"))
             return 0
         return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 
@@ -248,7 +246,7 @@ class TrainingJudge(Judge):
         await bench.transfer(lambda: keep(host, self.job_id, host.ipfs.put_block(cid, block)))
         steps = inputs.previous.steps + sum(len(segment.metrics) for segment in inputs.segments)
         text = f"{pluralize(steps, 'certified step')}, {pluralize(len(inputs.judgments), 'accusation')}"
-        self._report(Audited(text, steps=steps, penalties=len(result.penalties)))
+        self._report(Notice(text, ValidatorTopic.AUDITED, details={"steps": steps}))
         return result
 
     async def _load(self) -> Workbench:

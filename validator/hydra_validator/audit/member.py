@@ -46,7 +46,7 @@ from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Pass
 from hydra_validator.audit.seating import SeatAllocator, SeatView, applicants_to_poll
 from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, ValidatorTopic
+from hydra_validator.events import ValidatorTopic
 
 REST_AFTER_SECONDS = 60.0
 """How long a job that no trainer has joined keeps its sandboxes."""
@@ -90,7 +90,7 @@ class MissedSteps:
                     await self._draw_from_segment(certification)
         except HydraError as error:
             text = f"could not sample all of the steps {self.step:,} to {head.step - 1:,}: {error}"
-            bench.report(StepsSkipped(text, first=self.step, stop=head.step))
+            bench.report(Notice(text))
         self._move_to(head.step, head.state)
 
     async def _draw_from_segment(self, certification: Certification) -> None:
@@ -270,7 +270,7 @@ class CommitteeMember:
             except FollowerLostError:
                 self._position = None
             except CouldNotCheckError as error:
-                self._report(Notice(str(error), ValidatorTopic.INPUT_MISSING))
+                self._report(Notice(str(error)))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _advance(self) -> bool:
@@ -346,7 +346,7 @@ class CommitteeMember:
             text = f"step {number} is not accepted: {error}"
             if text not in self._refusals:  # on a full disk, the same step fails again and again
                 self._refusals.append(text)
-                self._report(StepRefused(text, step=number))
+                self._report(Notice(text, ValidatorTopic.STEP_REFUSED))
             if not isinstance(error, InvalidStepError | CouldNotCheckError):
                 self._position = None  # it may have stopped halfway through the step
         elif not isinstance(error, InvalidStepError):
@@ -403,9 +403,7 @@ class CommitteeMember:
             try:
                 judgment = await self._bench.judgment(accused, in_vote=False)
             except Exception as error:  # noqa: BLE001  a stranger's file must not stop this member's other duties
-                self._report(
-                    Notice(f"could not check accusation {accused.number}: {error}", ValidatorTopic.INPUT_MISSING)
-                )
+                self._report(Notice(f"could not check accusation {accused.number}: {error}"))
                 if self._bench.is_postponed(accused):
                     await self._watch.until(lambda: self._bench.has_judged(accused))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
@@ -413,7 +411,7 @@ class CommitteeMember:
             self._certifier.on_convicted(judgment.culprits)
             self._replayer.accused.update(judgment.culprits)
             outcome = f"convicts {', '.join(judgment.culprits)}" if judgment.culprits else "proves nothing"
-            self._report(AccusationJudged(f"accusation {accused.number} {outcome}", culprits=list(judgment.culprits)))
+            self._report(Notice(f"accusation {accused.number} {outcome}", ValidatorTopic.JUDGED))
             return
 
     # Observing the chain and the trainers
@@ -430,7 +428,7 @@ class CommitteeMember:
             try:
                 await self._lottery.draw(self._enrollment, self._watch.seed_after)
             except HydraError as error:
-                self._report(Notice(f"could not draw a trainer's lot: {error}", ValidatorTopic.INPUT_MISSING))
+                self._report(Notice(f"could not draw a trainer's lot: {error}"))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
             await self._watch.next_update()
 

@@ -27,7 +27,7 @@ from hydra_validator.audit.certifier import Certifier
 from hydra_validator.audit.replayer import work_of
 from hydra_validator.audit.seating import SeatAllocator
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.events import HeadCertified, HeadRestarted, SeatsAssigned, ValidatorTopic
+from hydra_validator.events import ValidatorTopic
 
 ANSWER_SECONDS = 5.0
 MAX_NAMED_ONLINE = 1024
@@ -137,7 +137,7 @@ class HeadMover:
             if await self._watch.call(self._send, head.link, move, signatures):
                 self._announce(head, move)
         except HydraError as error:
-            self._bench.report(Notice(f"could not move the head: {error}", ValidatorTopic.MOVE_FAILED))
+            self._bench.report(Notice(f"could not move the head: {error}"))
             return False
         return True
 
@@ -269,10 +269,9 @@ class HeadMover:
     def _announce(self, head: Head, move: Move) -> None:
         report = self._bench.report
         if isinstance(move, Certificate):
-            report(HeadCertified(f"certified {move.step:,} of {self._bench.spec.steps:,} steps", steps=move.step))
+            text = f"certified {move.step:,} of {self._bench.spec.steps:,} steps"
+            report(Notice(text, ValidatorTopic.CERTIFIED, details={"steps": move.step}))
         elif isinstance(move, Seating):
-            text = f"assigned {len(move.trainers)} of {self._bench.spec.seats} seats"
-            report(SeatsAssigned(text, trainers=list(move.trainers)))
+            report(Notice(f"assigned {len(move.trainers)} of {self._bench.spec.seats} seats"))
         else:
-            text = f"launch {head.launch + 1} begins at step {head.step:,}"
-            report(HeadRestarted(text, launch=head.launch + 1, roster=list(move.roster), expelled=list(move.expelled)))
+            report(Notice(f"launch {head.launch + 1} begins at step {head.step:,}", ValidatorTopic.RESTARTED))

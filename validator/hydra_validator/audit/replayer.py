@@ -23,7 +23,7 @@ from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Replay, StepWork
 from hydra_validator.audit.sandboxed import Refuted
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.events import Convicted, Replayed, ValidatorTopic
+from hydra_validator.events import ValidatorTopic
 
 RETRY_SECONDS = 15
 
@@ -116,7 +116,8 @@ class Replayer:
             self._backlog.finish(replay, refuted.culprits if refuted else ())
             self._delete_unneeded(needed)
             whole = replay.peer is None
-            bench.report(Replayed("", step=replay.step, samples=replay.samples, whole=whole, seconds=progress.seconds))
+            cost = {"step": replay.step, "samples": replay.samples, "whole": whole, "seconds": progress.seconds}
+            bench.report(Notice("", ValidatorTopic.REPLAYED, details=cost))
         return True
 
     def accuse(self, number: int, record: bytes, false: Refuted) -> None:
@@ -126,7 +127,7 @@ class Replayer:
         self._unsent.append(_Finding(record, false.evidence, frozenset(offenses)))
         self._on_convicted(offenses)
         for wallet, offense in offenses.items():
-            self._bench.report(Convicted(f"step {number} is false: {wallet} {offense}", step=number, trainer=wallet))
+            self._bench.report(Notice(f"step {number} is false: {wallet} {offense}", ValidatorTopic.CONVICTED))
 
     async def _keep_replaying(self) -> None:
         while True:
@@ -138,7 +139,7 @@ class Replayer:
                     pass
                 self._has_work.clear()
             except HydraError as error:
-                self._bench.report(Notice(str(error), ValidatorTopic.INPUT_MISSING))
+                self._bench.report(Notice(str(error)))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _keep_accusing(self) -> None:
@@ -149,7 +150,7 @@ class Replayer:
                 await self._send(finding)
             except HydraError as error:
                 self._cannot_accuse = True
-                self._bench.report(Notice(f"cannot accuse yet: {error}", ValidatorTopic.ACCUSATION_DELAYED))
+                self._bench.report(Notice(f"cannot accuse yet: {error}"))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
             else:
                 self._cannot_accuse = False

@@ -25,7 +25,6 @@ from hydra_validator.audit.settlement import Holdings, JudgedAccusation, PaidSeg
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import DELIVERY_SHARE
 from hydra_validator.committee.resources import is_own_failure
-from hydra_validator.events import ValidatorTopic
 
 STATE_SHARE = 1 / 4
 """The part of a window for which anything else waits for the state at the head."""
@@ -79,7 +78,7 @@ class TrainingRound:
         segments = self._gather_segments()
         for error in await asyncio.gather(segments, state, *accusations, return_exceptions=True):
             if isinstance(error, BaseException):
-                self._bench.report(Notice(f"could not check an input: {error}", ValidatorTopic.INPUT_MISSING))
+                self._bench.report(Notice(f"could not check an input: {error}"))
 
     def holdings(self) -> Holdings:
         """Return this validator's report."""

@@ -46,7 +46,7 @@ from hydra_validator.committee.judge import (
 )
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
-from hydra_validator.events import CampaignScored, SubmissionRefused, ValidatorTopic
+from hydra_validator.events import ValidatorTopic
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidReferenceError, seed_of
 
@@ -168,7 +168,7 @@ class CampaignJudge(Judge):
             undecided |= set(reveals) - scorable - payloads.withheld
         for reveal in undecided:
             text = f"could not check submission {reveal.id}: its sandbox crashed, or time ran out"
-            self.services.report(Notice(text, ValidatorTopic.INPUT_MISSING, job=self.job_id, submission=reveal.id))
+            self.services.report(Notice(text, job=self.job_id, submission=reveal.id))
         if undecided and not scorable:
             # The cause may well be this machine, and leaving everybody out would give the sponsor the data for nothing.
             raise UnsuitableJobError("no submission could be checked")
@@ -357,9 +357,7 @@ class CampaignJudge(Judge):
         try:
             await self._evaluate(opened, await self._scorable())
         except HydraError as error:  # the report is due in any case
-            self.services.report(
-                Notice(f"campaign {self.job_id}: {error}", ValidatorTopic.SCORING_FAILED, job=self.job_id)
-            )
+            self.services.report(Notice(f"campaign {self.job_id}: {error}", job=self.job_id))
 
     async def _header(self, opened: RoundOpened) -> report.ReportHeader:
         policy = (await self._load()).policy
@@ -450,11 +448,12 @@ class CampaignJudge(Judge):
             if entry.fault:
                 number = entry.submission_id
                 text = f"submission {number}: {entry.fault}"
-                report(SubmissionRefused(text, entry.fault, job=self.job_id, round=opened.round, submission=number))
+                topic = ValidatorTopic.SUBMISSION_REFUSED
+                details = {"reason": entry.fault}
+                report(Notice(text, topic, job=self.job_id, round=opened.round, submission=number, details=details))
         accepted = pluralize(sum(sum(entry.accepted) for entry in score.submissions), "item")
         text = f"campaign {self.job_id}: {accepted} accepted in {pluralize(len(score.submissions), 'submission')}"
-        root = result.root.hex()
-        report(CampaignScored(text, root, result.total, result.evidence_cid, job=self.job_id, round=opened.round))
+        report(Notice(text, ValidatorTopic.SCORED, job=self.job_id, round=opened.round))
 
 
 def _bitmap(reveals: Collection[Reveal]) -> int:

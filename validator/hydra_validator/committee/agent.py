@@ -36,7 +36,7 @@ from hydra_validator.committee import funds, resources, retention
 from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, UnsuitableJobError, VoteInputs
 from hydra_validator.committee.policy import Policy, StakeCover, spent_on_appeals, stake_cover
 from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
-from hydra_validator.events import Checked, RoundFinal, ValidatorTopic, VoteRevealed
+from hydra_validator.events import ValidatorTopic
 
 RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 15.0
@@ -161,11 +161,7 @@ class JobAgent:
             async with self._services.collecting:
                 amount = await self._watch.call(funds.collect_fees, self._client, self._job_id)
         except TokenRefusedError as error:  # it is tried again after the next job
-            self._notify(
-                Notice(
-                    f"{error}. The fees stay in escrow for: {self._client.command('claim')}", CommonTopic.CLAIM_REFUSED
-                )
-            )
+            self._notify(Notice(f"{error}. The fees stay in escrow for: {self._client.command('claim')}"))
             return
         if amount:
             text = f"collected {self._client.currency.format(amount)}"
@@ -191,7 +187,7 @@ class JobAgent:
         if not tickets or has_answered or self._watch.now >= deadline():
             return
         fee = self._job.validator_fee * tickets // committee.total
-        self._notify_once(Notice("drawn for the committee; fetching and trying the inputs", ValidatorTopic.DRAWN))
+        self._notify_once(Notice("drawn for the committee; fetching and trying the inputs"))
         try:
             allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
         except UnsuitableJobError as error:
@@ -309,7 +305,7 @@ class JobAgent:
         gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
         if await self._send(self._client.voting, "report", opened.vote_id, holdings, gas=gas):
             self._notify(
-                Notice("reported its inputs" if holdings else "could not check the inputs", ValidatorTopic.REPORTED),
+                Notice("reported its inputs" if holdings else "could not check the inputs"),
                 opened,
             )
 
@@ -355,7 +351,7 @@ class JobAgent:
                 ballot = await self._in_time(work, current().report_end, lambda: current().commit_end)
             except UnsuitableJobError as error:
                 ballot = ABSTENTION
-                self._notify(Notice(f"abstaining, which forfeits the fee: {error}", ValidatorTopic.ABSTAINED), opened)
+                self._notify(Notice(f"abstaining, which forfeits the fee: {error}"), opened)
             sealed = SealedBallot.seal(self._client, opened, ballot)
             # The ballot is on disk before its commitment is sent, and a retry reuses it. A validator may commit only
             # once, so after a crash it would have to compute the same ballot in the reveal phase.
@@ -401,12 +397,12 @@ class JobAgent:
         sealed = await self._committed_ballot(opened)
         if sealed is None:
             text = "cannot reveal: the ballot is not in this data directory, and could not be computed again"
-            self._notify_once(Notice(text, ValidatorTopic.BALLOT_LOST), opened)
+            self._notify_once(Notice(text), opened)
             return
         result = sealed.ballot.result
         gas = _GAS + _GAS_PER_PENALTY * len(result.penalties)
         if await self._send(self._client.voting, "reveal", opened.vote_id, sealed.ballot, sealed.salt, gas=gas):
-            self._notify(VoteRevealed("revealed", root=result.root.hex(), total_wei=result.total), opened)
+            self._notify(Notice("revealed", ValidatorTopic.REVEALED), opened)
 
     # Appealing
 
@@ -442,7 +438,8 @@ class JobAgent:
                 # or that crashes the sandbox.
                 check = Opinion.TIMED_OUT
             self._checks[vote_id] = check
-            self._notify(Checked(f"the proposed result {check.value}", check=check.name.lower()), proposed)
+            text = f"the proposed result {check.value}"
+            self._notify(Notice(text, ValidatorTopic.CHECKED, details={"check": check.name.lower()}), proposed)
         if self._checks[vote_id].warrants_appeal:
             async with self._services.appealing:
                 await self._appeal(proposed)
@@ -578,16 +575,12 @@ class JobAgent:
 
     def _notify_outcomes(self) -> None:
         for event in self._find(events.RoundSettled):
-            self._notify_once(RoundFinal("settled", last=event.result.last), event)
+            self._notify_once(Notice("settled", ValidatorTopic.ROUND_SETTLED), event)
         for failed in self._find(events.RoundFailed):
-            self._notify_once(Notice("ended without a result", ValidatorTopic.ROUND_FAILED), failed)
+            self._notify_once(Notice("ended without a result"), failed)
         for slashed in self._find(events.Slashed, role=Role.VALIDATOR, operator=self._me):
-            self._notify_once(
-                Notice(
-                    f"lost {self._client.currency.format(slashed.amount)} of stake for backing a false result",
-                    ValidatorTopic.SLASHED,
-                )
-            )
+            text = f"lost {self._client.currency.format(slashed.amount)} of stake for backing a false result"
+            self._notify_once(Notice(text, ValidatorTopic.SLASHED))
 
     def _notify_once(self, event: Event, about: _InRound | None = None) -> None:
         """Notify the operator of something that the agent finds again on every pass."""

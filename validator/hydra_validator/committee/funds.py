@@ -21,7 +21,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Services
-from hydra_validator.events import StakeReady, ValidatorTopic
+from hydra_validator.events import ValidatorTopic
 
 RETRY_SECONDS = 10
 MAX_RETRY_SECONDS = 3600
@@ -61,7 +61,7 @@ def top_up(services: Services, target: int) -> None:
         maturity = client.stakes.maturity_seconds()
         if maturity:
             text += f"; the new stake counts from {format_timestamp(staked.timestamp + maturity)}"
-    services.report(StakeReady(text, stake_wei=total))
+    services.report(Notice(text, ValidatorTopic.STAKED, details={"stake_wei": total}))
 
 
 async def maintain_weights(services: Services) -> None:
@@ -98,7 +98,7 @@ def _renew(services: Services) -> float:
         has_lapsed = account.warned and client.address not in validator_weights(client.history)
         client.send(client.stakes.call("renew", gas=_WEIGHT_GAS))
         text = "had lapsed, and matures anew" if has_lapsed else "is renewed"
-        services.report(Notice(f"this validator's weight {text}", ValidatorTopic.RENEWED))
+        services.report(Notice(f"this validator's weight {text}"))
     return math.inf
 
 

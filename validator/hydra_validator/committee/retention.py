@@ -28,7 +28,7 @@ from hydra_node.system import filesystem
 from hydra_validator.committee.agenda import Agenda
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
-from hydra_validator.events import ModelKept, ValidatorTopic
+from hydra_validator.events import ValidatorTopic
 
 DAY_SECONDS = 86_400
 RETRY_SECONDS = 600
@@ -106,7 +106,7 @@ async def fetch_results(services: Services) -> None:
                 agenda.finish(job_id)
             except (HydraError, OSError) as error:
                 agenda.postpone(job_id, watch.now + RETRY_SECONDS)
-                services.report_job(job_id, Notice(str(error), ValidatorTopic.RESULT_NOT_KEPT))
+                services.report_job(job_id, Notice(str(error)))
         await watch.next_update()
 
 
@@ -132,8 +132,8 @@ async def _fetch_result(services: Services, job_id: int) -> None:
             model = await pin_model(client, services.host.ipfs, job_id, tag=tag)
         except NoModelError:
             return
-        until = retained_until(client.history, job_id)
-        services.report_job(job_id, ModelKept(f"keeping the model {model}", cid=str(model), until_at=until))
+        kept = Notice(f"keeping the model {model}", ValidatorTopic.MODEL_KEPT, details={"cid": str(model)})
+        services.report_job(job_id, kept)
 
 
 async def delete_expired(services: Services) -> None:
@@ -152,7 +152,7 @@ async def delete_expired(services: Services) -> None:
                 await asyncio.to_thread(_delete, services, expired)
         except (HydraError, OSError) as error:
             text = f"cannot delete expired data; retrying tomorrow: {error}"
-            services.report(Notice(text, ValidatorTopic.CLEANUP_FAILED))
+            services.report(Notice(text))
         else:
             # Each is looked at again a day later, since a download may still have been under way.
             for job_id in expired:

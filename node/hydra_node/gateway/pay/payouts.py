@@ -17,7 +17,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.rewards import claim
 from hydra_node.errors import HydraError
-from hydra_node.events import GatewayResult, Listener, Notice, Topic
+from hydra_node.events import Listener, Notice, Topic
 from hydra_node.gateway.pay.ledger import ClosedJob, JobBook, Payment, PayoutBook
 from hydra_node.gateway.pay.tracing import trace
 from hydra_node.ipfs.blockstore import tags
@@ -45,7 +45,7 @@ class Payouts:
         client: Chain client with the gateway's wallet, which sends the pay.
         host: The gateway's peer, which fetches segments, evidence and settlements.
         ledger: The gateway's books.
-        report: Receives a `GatewayResult` for each job that has ended, and a `Notice` for each liar that is traced.
+        report: Receives a `Notice` for each job that has ended, and for each liar that is traced.
     """
 
     def __init__(self, client: ChainClient, host: Host, ledger: PayoutBook, report: Listener) -> None:
@@ -167,9 +167,7 @@ class Payouts:
         self._ledger.ban(job.job_id, liars, ends_trace=True)
         for signer in sorted(liars):
             self._traced_jobs.add(job.job_id)
-            text = (
-                f"job {job.job_id}: browser {signer} caused the false step; it is banned, and not paid for the job"
-            )
+            text = f"job {job.job_id}: browser {signer} caused the false step; it is banned, and not paid for the job"
             self._report(Notice(text, Topic.LIAR_TRACED, job=job.job_id))
 
     def _close(self, job_id: int) -> None:
@@ -184,7 +182,7 @@ class Payouts:
         tags.discard(self._host.store, lambda name: name.startswith(f"{_tag(job_id)}/"))
         self._report(self._describe(job_id, earned, self._ledger.close_job(job_id, paid_steps, earned)))
 
-    def _describe(self, job_id: int, earned: int, closed: ClosedJob) -> GatewayResult:
+    def _describe(self, job_id: int, earned: int, closed: ClosedJob) -> Notice:
         show = self._client.currency.format
         book = closed.book
         saved = self._ledger.saved()
@@ -196,16 +194,9 @@ class Payouts:
             text += f". It banned {pluralize(len(book.liars), 'browser')}"
         if saved:
             text += f". Leave {show(saved)} in the wallet: this is pay that is still too small to send"
-        return GatewayResult(
-            text,
-            browsers_wei=closed.wages,
-            own_wei=earned - closed.wages,
-            computed=book.computed,
-            delegated=book.delegated,
-            checked=book.checked,
-            banned=len(book.liars),
-            job=job_id,
-        )
+        pay = {"browsers_wei": closed.wages, "own_wei": earned - closed.wages}
+        work = {"delegated": book.delegated, "checked": book.checked, "banned": len(book.liars)}
+        return Notice(text, Topic.GATEWAY_RESULT, job=job_id, details=pay | work)
 
 
 def _tag(job_id: int) -> str:

@@ -29,19 +29,7 @@ from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, merkle
 from hydra_node.errors import HydraError
-from hydra_node.events import (
-    BondSettled,
-    Deadline,
-    Listener,
-    Notice,
-    RevealDue,
-    RevealInterrupted,
-    Scored,
-    SubmissionCommitted,
-    SubmissionResumed,
-    TokensMoved,
-    Topic,
-)
+from hydra_node.events import Listener, Notice, Scored, TokensMoved, Topic
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld import unixfs
@@ -271,7 +259,7 @@ class Submitter:
     async def _commit(self, opening: Opening, admission: Admission | None) -> int:
         client, campaign = self._client, self._campaign
         submission = await self._find_submission(opening)
-        kind = SubmissionCommitted if submission is None else SubmissionResumed
+        topic = Topic.SUBMISSION_COMMITTED if submission is None else Topic.RESUMED
         if submission is None:
             await asyncio.to_thread(expire_overdue, client, campaign)
             admission = admission or find_admission(client.history, campaign, client.address)
@@ -282,10 +270,10 @@ class Submitter:
         # An endpoint may serve a receipt before its logs.
         committed = await lifecycle.wait_for(client, campaign, lambda _: self._commit_event(opening), "the commitment")
         fee = committed.fee
-        verb = "committed" if kind is SubmissionCommitted else "resumed"
         count = pluralize(opening.item_count, "item")
-        text = f"submission {submission} {verb}: {count}, fee {client.currency.format(fee)}"
-        self._report(kind(text, opening.cid, opening.item_count, fee, submission=submission))
+        text = f"submission {submission} {topic}: {count}, fee {client.currency.format(fee)}"
+        details = {"cid": opening.cid, "items": opening.item_count, "fee_wei": fee}
+        self._report(Notice(text, topic, submission=submission, details=details))
         return submission
 
     def _commit_event(self, opening: Opening, *, final: bool = False) -> events.Committed | None:
@@ -319,12 +307,11 @@ class Submitter:
     async def _reveal(self, submission: int, opening: Opening) -> int:
         """Reveal a submission once its commitment is final, and return its final ID."""
         deadline = self._deadline(submission)
-        bond = campaign_terms(self._client.history, self._campaign).bond
         again = f"rerun this command before {format_timestamp(deadline)}, or {self._describe_penalty()}"
         text = f"keep this running until validators hold the data; if it stops, {again}"
-        self._report(RevealDue(text, deadline, bond, submission=submission))
+        self._report(Notice(text, Topic.REVEAL_DUE, submission=submission, details={"reveal_until_at": deadline}))
         text = f"to reveal submission {submission}, {again}"
-        with if_interrupted(self._report, RevealInterrupted(text, deadline, bond, submission=submission)):
+        with if_interrupted(self._report, Notice(text, Topic.INTERRUPTED, submission=submission)):
             submission = await self._wait_for_finality(opening, deadline)
             await self._require_revealable(submission)
             await asyncio.to_thread(self._send_reveal, submission, opening)
@@ -400,7 +387,7 @@ class Submitter:
         command = self._client.command(f"campaign appeal {self._campaign}")
         remedy = f"to contest it before {format_timestamp(proposed.appeal_end)}, keep this running and run: {command}"
         message = f"provisional result: {text}; {remedy}"
-        self._report(Deadline(message, Topic.PROPOSED, proposed.appeal_end, submission=submission))
+        self._report(Notice(message, Topic.PROPOSED, submission=submission, details={"until_at": proposed.appeal_end}))
 
     async def _settle_bond(self, submission: int) -> None:
         await asyncio.to_thread(settle_bonds, self._client, submission_id=submission)
@@ -410,7 +397,7 @@ class Submitter:
         for event in self._find(events.BondSettled, submission_id=submission):
             fate = "returned" if event.returned else burned
             text = f"the bond of {self._client.currency.format(event.bond)} was {fate}"
-            self._report(BondSettled(text, event.bond, event.returned, submission=submission))
+            self._report(Notice(text, submission=submission))
 
     async def _read(self, submission: int, result: Result | None) -> Scored:
         """Return a submission's part of a result."""

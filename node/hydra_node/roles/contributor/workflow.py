@@ -17,7 +17,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import HydraError
-from hydra_node.events import Listener, Notice, Scored, Topic
+from hydra_node.events import Listener, Notice, Scored
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
@@ -203,7 +203,7 @@ def revoke(session: Session, number: int) -> None:
     session.confirm(f"Revoke submission {number} for good? Until the campaign closes, this costs the bond.")
     forget_submission(client, node.folder, node.secrets(), number)
     text = f"submission {number} revoked; later jobs and exports leave it out, but earlier ones and copies keep it"
-    session.report(Notice(text, Topic.FORGOTTEN, submission=number))
+    session.report(Notice(text, submission=number))
 
 
 def store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:

@@ -18,7 +18,7 @@ from hydra_node.chain.tx.sender import Sender, outbox_path
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import InsufficientFundsError, funding_remedy
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.events import Busy, Event, Listener, Notice, Pending, TokensMoved, Topic, Unstaking
+from hydra_node.events import Busy, Event, Listener, Notice, TokensMoved, Topic
 from hydra_node.protocol.jobs.registration import release_ended
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -46,7 +46,7 @@ class Balance(Event, frozen=True, kw_only=True):
     allocated_wei: dict[str, int]
     unbonding_wei: dict[str, int]
     claimable_wei: int
-    pending: list[Pending]
+    pending: list[Notice]
     unreadable_jobs: list[int]
 
 
@@ -145,7 +145,7 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
         then = f"hydra-node unstake --role {name} --wallet {session.wallet_name}"
         unbonding = client.currency.format(wei, "exact")
         text = f"{unbonding} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
-        session.report(Unstaking(text, wei, name, ready))
+        session.report(Notice(text, Topic.UNSTAKING, details={"amount_wei": wei, "role": name, "ready_at": ready}))
     return ready
 
 
@@ -402,7 +402,7 @@ def _release_stake(client: ChainClient) -> int:
     return max(0, before - allocated())  # a running trainer may have joined another job meanwhile
 
 
-def _pending_results(client: ChainClient, address: str) -> list[Pending]:
+def _pending_results(client: ChainClient, address: str) -> list[Notice]:
     """Describe the results that are not final yet, in the jobs that an account worked on."""
     find = client.history.find
     work = find(events.TrainerJoined, trainer=address) + find(events.Committed, contributor=address)
@@ -412,7 +412,7 @@ def _pending_results(client: ChainClient, address: str) -> list[Pending]:
         if end:
             name = job_name(client, job)
             message = f"{name}: a result becomes claimable at {format_timestamp(end)}, or when its appeals end"
-            pending.append(Pending(message, end, job=job))
+            pending.append(Notice(message, Topic.PENDING, job=job, details={"final_at": end}))
     return pending
 
 

@@ -18,7 +18,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sharded import open_dataset
-from hydra_node.events import Busy, DatasetStored, Listener, Topic
+from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -88,7 +88,7 @@ def create(session: Session, source: str | Frame, columns: ReadOptions, license_
         cid = importing.create(ipfs, source, columns, license_name=license_name, report=session.note)
         data = open_dataset(ipfs, cid)
         text = f"dataset {cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes"
-        session.report(DatasetStored(text, Topic.DATASET_CREATED, str(cid), len(data)))
+        session.report(Notice(text, Topic.DATASET_CREATED, details={"cid": str(cid), "items": len(data)}))
         return str(cid)
 
     return with_peers(session, store)
@@ -117,7 +117,7 @@ def export(session: Session, dataset: str, path: Path) -> int:
         with atomic_create(path / "README.md") as temporary:
             temporary.write_text(card, encoding="utf-8", newline="\n")
     text = f"{pluralize(count, 'item')} written to {path}"
-    session.report(DatasetStored(text, Topic.DATASET_EXPORTED, str(cid), count))
+    session.report(Notice(text, Topic.DATASET_EXPORTED, details={"cid": str(cid), "items": count}))
     return count
 
 

@@ -16,7 +16,7 @@ from hydra_node.datasets import items, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, Reference, load_reference, save
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.lineage import Lineage, RowOrigin
-from hydra_node.events import Listener, Notice, Topic
+from hydra_node.events import Listener, Notice
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system.terminal import pluralize
@@ -56,7 +56,7 @@ def find_withdrawn(client: ChainClient, lineage: Lineage, report: Listener) -> s
             f"left out {pluralize(rows, 'item')} of {pluralize(len(withdrawn), 'withdrawn submission')}; "
             "earlier exports, jobs and models are unchanged"
         )
-        report(Notice(text, Topic.ITEMS_WITHDRAWN))
+        report(Notice(text))
     return withdrawn
 
 
@@ -83,7 +83,7 @@ def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, re
         withdrawn = find_withdrawn(client, data.lineage, report)
     if unknown:
         text = f"WARNING: {cid} may hold withdrawn items; to leave them out, connect to the network that collected it"
-        report(Notice(text, Topic.WITHDRAWALS_UNKNOWN))
+        report(Notice(text))
     if withdrawn:
         cid = _copy_without(ipfs, data, withdrawn)
     return CurrentDataset(str(cid), identity, data.lineage.origins - withdrawn, is_checked=not unknown)

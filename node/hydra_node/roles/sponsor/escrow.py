@@ -10,7 +10,7 @@ from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
-from hydra_node.events import Deadline, Listener, Notice, Refunded, Topic
+from hydra_node.events import Listener, Notice, TokensMoved, Topic
 from hydra_node.protocol.terms import validator_stake
 from hydra_node.roles.participant.account import job_name
 from hydra_node.roles.participant.escrow import wait_for_committee
@@ -70,28 +70,28 @@ def cancel(session: Session, number: int) -> None:
         job = client.escrow.job(number)
     if job.ended_at:
         refund = collect_refund(client, number)
-        session.report(Refunded(f"{refund.message}; it has ended", refund.amount_wei, job=number))
+        session.report(TokensMoved(f"{refund.message}; it has ended", Topic.REFUNDED, refund.amount_wei, job=number))
     elif job.kind == Kind.CAMPAIGN:
         command = client.command(f"job wait {number}")
         text = (
             f"campaign {number} is closed; what was submitted is now scored and paid. For the dataset, run: {command}"
         )
-        session.report(Deadline(text, Topic.CANCELED, job.work_end, job=number))
+        session.report(Notice(text, Topic.CANCELED, job=number, details={"until_at": job.work_end}))
     else:
         session.report(describe_notice(job, number, "canceled"))
 
 
-def describe_notice(job: Job, number: int, what_happened: str) -> Deadline:
+def describe_notice(job: Job, number: int, what_happened: str) -> Notice:
     """Return the event that says until when a canceled job or campaign pays, and when it refunds."""
     earliest = format_timestamp(job.work_end + job.appeal_seconds)
     text = (
         f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded: "
         f"soon after {earliest} unless somebody appeals, and at the latest after {format_timestamp(job.expiry)}"
     )
-    return Deadline(text, Topic.CANCELED, job.work_end, job=number)
+    return Notice(text, Topic.CANCELED, job=number, details={"until_at": job.work_end})
 
 
-def collect_refund(client: ChainClient, number: int) -> Refunded:
+def collect_refund(client: ChainClient, number: int) -> TokensMoved:
     """Pay out what an ended job or campaign owes its sponsor, and return the event to report. Blocking."""
     lifecycle.advance(client, number)
     job = client.escrow.job(number)
@@ -102,4 +102,4 @@ def collect_refund(client: ChainClient, number: int) -> Refunded:
     actions.collect(client, job.sponsor)
     amount = client.escrow.ledger(number).refunded
     outcome = f"{client.currency.format(amount)} refunded" if amount else "nothing is left to refund"
-    return Refunded(f"{name}: {outcome}", amount, job=number)
+    return TokensMoved(f"{name}: {outcome}", Topic.REFUNDED, amount, job=number)

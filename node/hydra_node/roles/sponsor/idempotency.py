@@ -11,7 +11,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets.readers.frames import Frame
-from hydra_node.events import CampaignCreated, JobCreated
+from hydra_node.events import Notice, Topic
 from hydra_node.session.session import Session
 from hydra_node.system.options import options_of
 
@@ -87,8 +87,9 @@ def resume_opening(session: Session, key: str) -> int | None:
         f"this request has already opened {name} ({current_phase(client, number)}), so nothing "
         "more is escrowed; to open another, add --request-id with a new name"
     )
+    details = {"reward_wei": job.reward, "resumed": True}
     if job.kind == Kind.CAMPAIGN:
-        session.report(CampaignCreated(text, number, job.reward, resumed=True, job=number))
+        session.report(Notice(text, Topic.CAMPAIGN_CREATED, job=number, details=details | {"campaign": number}))
     else:
-        session.report(JobCreated(text, job.reward, resumed=True, job=number))
+        session.report(Notice(text, Topic.JOB_CREATED, job=number, details=details))
     return number

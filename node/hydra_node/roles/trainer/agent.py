@@ -22,7 +22,7 @@ from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.compute.spec import job_title
 from hydra_node.errors import HydraError
-from hydra_node.events import Deadline, Done, Joined, Listener, Notice, PaySettled, TokensMoved, Topic
+from hydra_node.events import Done, Joined, Listener, Notice, TokensMoved, Topic
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
@@ -111,9 +111,7 @@ class JobEarnings:
         rounds = settlements.settled_rounds(client.history, self._job_id)
         if not (rounds and rounds[-1].result.last):
             reason = lifecycle.end_reason(client.history, self._job_id)
-            self._monitor.report(
-                Notice(f"job {self._job_id} ended: {reason}. Unsettled work is unpaid", Topic.JOB_EXPIRED)
-            )
+            self._monitor.report(Notice(f"job {self._job_id} ended: {reason}. Unsettled work is unpaid"))
         if not rounds:
             return 0
         await self._claim(rounds[-1])
@@ -141,7 +139,7 @@ class JobEarnings:
                 f"job {self._job_id}: the proposed result {complaint}. If it is wrong, run before"
                 f" {format_timestamp(proposed.appeal_end)}: hydra-validator verify {self._job_id} --appeal"
             )
-            self._monitor.report(Deadline(text, Topic.RESULT_ADVERSE, proposed.appeal_end))
+            self._monitor.report(Notice(text, Topic.RESULT_ADVERSE, details={"until_at": proposed.appeal_end}))
 
     def _complaint(self, proposed: ResultProposed) -> str | None:
         client = self._client
@@ -168,14 +166,14 @@ class JobEarnings:
         if settled != self._explained:
             self._explained = settled
             text = f"job {self._job_id}: {self.statement.explain()}"
-            self._monitor.report(PaySettled(text, settled.result.last, round=settled.round, **self.statement.summary()))
+            self._monitor.report(Notice(text, round=settled.round))
             if self.is_banned:
                 self._monitor.report(Notice(f"banned from job {self._job_id}", Topic.BANNED))
         try:
             await asyncio.to_thread(self._send_claim, document.tree(settled))
         except TokenRefusedError as error:
             text = f"job {self._job_id}: {error}. The pay stays in escrow for: {self._client.command('claim')}"
-            self._monitor.report(Notice(text, Topic.CLAIM_REFUSED))
+            self._monitor.report(Notice(text))
 
     def _send_claim(self, tree: RewardTree) -> None:
         with self._claiming:
@@ -436,7 +434,7 @@ class Trainer:
                 self._report(Notice(f"left job {job_id} before working on it; no stake stays locked", Topic.LEFT))
                 return
         except (HydraError, OSError) as error:
-            self._report(Notice(f"could not leave job {job_id}: {error}", Topic.LEAVE_FAILED))
+            self._report(Notice(f"could not leave job {job_id}: {error}"))
 
         is_safe = self.idle.is_set() or lifecycle.job_state(self._client.history, job_id).ended_at
         task = asyncio.current_task()

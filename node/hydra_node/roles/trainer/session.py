@@ -26,7 +26,7 @@ from hydra_node.compute.engine import metrics
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, vector_format
-from hydra_node.events import FetchingCheckpoint, Launch, Notice, Step, Topic, Trained
+from hydra_node.events import Notice, Step, Topic
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
@@ -189,7 +189,8 @@ class TrainingSession:
         head = monitor.head
         if head.launch != self._part.head.launch:
             text = f"job {monitor.job_id}: launch {head.launch} continues after {self._count(head.step)}"
-            monitor.report(Launch(text if head.launch > 1 else "", launch=head.launch, steps=head.step))
+            details = {"launch": head.launch, "steps": head.step}
+            monitor.report(Notice(text if head.launch > 1 else "", Topic.LAUNCH, details=details))
         is_founding = head.step == head.first_step and monitor.client.address in head.roster
         self._part = _Participation(head, head.step, is_founding, is_active=True)
         return True
@@ -316,7 +317,7 @@ class TrainingSession:
     async def _download_state(self, head: Head, threads: int) -> TrainState | None:
         monitor = self._monitor
         text = f"job {monitor.job_id}: downloading the checkpoint after {self._count(head.step)}"
-        monitor.report(FetchingCheckpoint(text, steps=head.step))
+        monitor.report(Notice(text, Topic.FETCHING_CHECKPOINT, details={"steps": head.step}))
 
         async def download() -> TrainState | None:
             while True:
@@ -404,10 +405,10 @@ class TrainingSession:
         report(Step("", **fields))
         notice = self._low_share.observe(step.shares, step.contributors)
         if notice is not None:
-            report(Notice(f"job {self._job.job_id}: {notice}", Topic.LOW_SHARE))
+            report(Notice(f"job {self._job.job_id}: {notice}"))
         if step.step + 1 == self._spec.steps:
             text = f"job {self._job.job_id}: trained {self._count(self._spec.steps)}"
-            report(Trained(text, steps=self._spec.steps, digest=step.digest.hex()))
+            report(Notice(text, Topic.TRAINED, details={"digest": step.digest.hex()}))
 
     def _count(self, steps: int) -> str:
         """Describe a number of all-reduces as the optimizer steps that the sponsor asked for."""

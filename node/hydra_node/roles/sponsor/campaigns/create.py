@@ -12,7 +12,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import items
 from hydra_node.datasets.items import Item
-from hydra_node.events import CampaignCreated, Listener
+from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
@@ -124,7 +124,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         posted = prompts.publish(ipfs) if prompts else None
         published = policy.replace(reference=str(ipfs.add(packed)), prompts=posted, models=pinned)
         number = escrow_reward(client, ipfs, published, offer, terms, key=key)
-        report(CampaignCreated(f"campaign {number} is open", campaign=number, reward_wei=offer.reward, job=number))
+        report(_describe_opening(number, offer.reward))
         return number
 
     async def open_and_follow(report: Listener) -> int:
@@ -262,3 +262,8 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
         f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "
         f"validators, and pay an opening fee of {amount(client.escrow.opening_fee(offer.reward), 'up')}?"
     )
+
+
+def _describe_opening(number: int, reward: int) -> Notice:
+    details = {"campaign": number, "reward_wei": reward, "resumed": False}
+    return Notice(f"campaign {number} is open", Topic.CAMPAIGN_CREATED, job=number, details=details)

@@ -10,7 +10,7 @@ from hydra_node.chain.rewards import RewardTree
 from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_entry, load_reference
 from hydra_node.errors import HydraError
-from hydra_node.events import Busy, DatasetStored, Listener, Note, Notice, Topic
+from hydra_node.events import Busy, Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -107,11 +107,11 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
         raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
     if left_out:
         text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
-        report(Notice(text, Topic.ITEMS_LEFT_OUT, job=campaign))
+        report(Notice(text, job=campaign))
     if flagged := sum(entry.flagged for entry in manifest.entries):
         command = client.command(f"campaign review {campaign}")
         text = f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; to decide, run: {command}"
-        report(Notice(text, Topic.ITEMS_FLAGGED, job=campaign))
+        report(Notice(text, job=campaign))
     doubts = await asyncio.to_thread(describe_doubts, delivery, ledger)
     if doubts and client.sender is not None and client.address == delivery.sponsor:
         report(Note(f"{doubts}; to decide, run: {client.command(f'campaign review {campaign}')}"))
@@ -119,7 +119,7 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     await asyncio.to_thread(host.store.mark_public, cid)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference"
-    report(DatasetStored(text, Topic.DATASET_BUILT, str(cid), len(manifest), job=campaign))
+    report(Notice(text, Topic.DATASET_BUILT, job=campaign, details={"cid": str(cid), "items": len(manifest)}))
     return cid
 
 

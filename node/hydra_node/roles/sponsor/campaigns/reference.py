@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 from hydra_node.datasets.columns import abbreviate, with_role
 from hydra_node.datasets.errors import no_effect
 from hydra_node.datasets.items import Item
-from hydra_node.events import Listener, Notice, Topic
+from hydra_node.events import Listener, Notice
 from hydra_node.models.options import Note
 from hydra_node.protocol.campaigns.abstention import (
     MIN_TAKES,
@@ -193,4 +193,4 @@ def warn_of_pixel_scale(report: Listener, features: NDArray[Any]) -> None:
     if not 0.1 <= brightest <= 1:
         problem = f"scaled pixels range from 0 to {brightest:g}, but the model expects 0 to 1"
         remedy = "import the data with --scale, set to the maximum pixel value"
-        report(Notice(f"{problem}: {remedy}", Topic.UNUSUAL_SCALE))
+        report(Notice(f"{problem}: {remedy}"))

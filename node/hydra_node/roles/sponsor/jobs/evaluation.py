@@ -16,7 +16,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Busy, Evaluated, Listener, ModelMeasured, Note, Notice, Planning, Topic
+from hydra_node.events import Busy, Evaluated, Listener, Note, Notice, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -82,7 +82,7 @@ def check(
         )
     note(f"{len(rows.places):,} row(s) in {groups or 1:,} group(s), which stay on this machine")
     for warning in rows.warnings(overlap):
-        report(Notice(f"warning: {warning}", Topic.TEST_SET))
+        report(Notice(f"warning: {warning}"))
 
 
 def _contains(data: str | Frame, test: str | Frame) -> bool:
@@ -152,7 +152,7 @@ def measure_job(session: Session, number: int) -> Metrics:
         for point in trained.curve.points:
             report(announce(trained.curve, point, number))
         lines = [f"job {number}, {line}" for line in describe_results(trained.curve, str(trained.checkpoint))]
-        report(ModelMeasured("\n".join(lines), trained.metrics, job=number))
+        report(Notice("\n".join(lines), Topic.MODEL_MEASURED, job=number, details={"metrics": trained.metrics}))
         return trained.metrics
 
     return session.run(run)
@@ -180,7 +180,7 @@ async def evaluate_as_requested(
         text = (
             f"job {number} was not evaluated: {error}. To try again, run: hydra-node job evaluate {number} --test FILE"
         )
-        report(Notice(text, Topic.NOT_EVALUATED, job=number))
+        report(Notice(text, job=number))
 
 
 async def _evaluate(

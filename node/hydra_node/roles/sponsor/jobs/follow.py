@@ -14,7 +14,7 @@ from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
-from hydra_node.events import JobCreated, JobSettled, Listener, ModelPinned, Note, Notice, Progress, Topic
+from hydra_node.events import Listener, Note, Notice, Progress, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background
@@ -58,7 +58,8 @@ def open_job(
     check_training(client, offer, terms, terms.steps * spec.global_batch)
     spec_cid = ipfs.add(spec.canonical_bytes())
     number = actions.open_job(client, offer.job_terms(spec.digest(), str(spec_cid)), terms, key, trainers=trainers)
-    report(JobCreated(f"job {number} is open", job=number, reward_wei=offer.reward))
+    details = {"reward_wei": offer.reward, "resumed": False}
+    report(Notice(f"job {number} is open", Topic.JOB_CREATED, job=number, details=details))
     return number
 
 
@@ -112,12 +113,12 @@ async def _store_model(
     try:
         cid = await pin_model(client, ipfs, number)
     except HydraError as error:
-        report(Notice(str(error), Topic.MODEL_NOT_PINNED, job=number))
+        report(Notice(str(error), job=number))
         return False
     text = "this node has the model"
     if not is_exported:
         text += "; run: " + client.command(f"job export {number} --out FOLDER")
-    report(ModelPinned(text, str(cid), job=number))
+    report(Notice(text, Topic.MODEL_PINNED, job=number, details={"cid": str(cid)}))
     return True
 
 
@@ -181,7 +182,8 @@ async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, repo
         await lifecycle.wait_for(client, job, news, "its end")
 
     phase = await asyncio.to_thread(current_phase, client, job)
-    report(JobSettled(f"{name}: {phase}", job=job, state=lifecycle.job_state(client.history, job).state.name))
+    state = lifecycle.job_state(client.history, job).state
+    report(Notice(f"{name}: {phase}", Topic.JOB_SETTLED, job=job, details={"state": state.name}))
 
 
 def _training_loss(ipfs: IpfsClient, certification: Certification) -> float | None:

@@ -20,7 +20,7 @@ from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Notice, Topic
+from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
@@ -109,7 +109,7 @@ def confirm_data(session: Session, inputs: JobInputs) -> None:
                 f"WARNING: {name} holds {count} flagged as hate speech or a threat, perhaps wrongly; to keep or drop "
                 f"each, run `hydra-node campaign review {campaign}`, and then train on campaign:{campaign}"
             )
-            session.report(Notice(text, Topic.ITEMS_FLAGGED))
+            session.report(Notice(text))
             session.confirm(f"Train on {count} whose flags nobody has reviewed?")
 
 
@@ -123,7 +123,7 @@ def warn_of_later_withdrawals(session: Session, inputs: JobInputs, job: int) -> 
     withdrawn_at = [event.position() for event in history.find(Revoked) if event.job_id in campaigns]
     if withdrawn_at and any(event.position() < max(withdrawn_at) for event in history.find(JobOpened, job_id=job)):
         text = f"WARNING: job {job} keeps what was withdrawn after it opened; for a job without that, add --request-id"
-        session.report(Notice(text, Topic.ITEMS_WITHDRAWN, job=job))
+        session.report(Notice(text, job=job))
 
 
 def _check_trainers(count: int, needed: int) -> None:

@@ -8,7 +8,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Listener, Notice, Topic
+from hydra_node.events import Listener, Notice
 from hydra_node.protocol.jobs import deterrence, estimate, pricing
 from hydra_node.protocol.jobs.estimate import ResourceEstimate
 from hydra_node.protocol.jobs.pace import clock_of
@@ -137,7 +137,7 @@ def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: List
     """Warn of terms under which validators may decline a job, or it cannot finish. Opening it would burn a fee."""
     if count_auditors(client) and price.terms.stake > highest_accepted_stake(client):
         text = "validators may decline so high a stake, and the opening fee is then lost: lower --min-stake"
-        report(Notice(text, Topic.STAKE_TOO_HIGH))
+        report(Notice(text))
     clock = clock_of(client.deployment.chain_id)
     catch_up = estimate.catch_up_seconds(plan.spec, price.terms, plan.samples_per_s, clock)
     worst_replay = estimate.replay_window(plan.worst_step_seconds)
@@ -149,11 +149,11 @@ def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: List
             f"validators as fast as this machine will decline a window below {needed:,} s or a duration below "
             f"{2 * catch_up:,} s, and the opening fee is then lost: raise --window or --duration"
         )
-        report(Notice(text, Topic.SHORT_WINDOW))
+        report(Notice(text))
     allowed = price.offer.duration - closing_seconds(price.offer.duration, price.offer.window)
     if allowed < price.needs.lan_seconds:
         text = f"trainers must stop after {timedelta(seconds=allowed)}, before the last step: raise --duration"
-        report(Notice(text, Topic.SHORT_DURATION))
+        report(Notice(text))
 
 
 def count_auditors(client: ChainClient) -> int:

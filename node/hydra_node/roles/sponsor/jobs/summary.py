@@ -14,7 +14,7 @@ from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.errors import HydraError
-from hydra_node.events import Listener, Notice, Plan, Topic
+from hydra_node.events import Listener, Notice, Plan
 from hydra_node.models import phones, sample_text
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, fully_seated, relay_seconds
@@ -105,7 +105,7 @@ def _show(plan: JobPlan, lines: dict[str, str], report: Listener, **figures: Any
             "warning: to fit the memory, the frozen weights are rounded to 8 bits, in the exported model too. That "
             "costs a little precision; a larger --memory or a smaller --max-length may avoid it"
         )
-        report(Notice(text, Topic.ROUNDED_WEIGHTS))
+        report(Notice(text))
     if not plan.spec.provenance.model and "input" in plan.examples.tensors:
         warn_of_pixel_scale(report, plan.examples.tensors["input"])
     return event

@@ -8,7 +8,7 @@ from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Listener, Notice, Topic
+from hydra_node.events import Listener, Notice
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.weights import find_network
@@ -86,14 +86,14 @@ def warn_of_sensitive_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequen
     """Warn that a paid job publishes any recordings, and the unread columns by which it balances."""
     columns = sharded.open_dataset(ipfs, dataset).declared_columns
     if any(column.kind == "audio" for column in columns):
-        report(Notice(f"warning: this job makes its recordings public: {audio.VOICE_WARNING}", Topic.COLUMN_PUBLISHED))
+        report(Notice(f"warning: this job makes its recordings public: {audio.VOICE_WARNING}"))
     unused = with_role(columns, "unused")
     for name in (column.name for column in unused if column.name in balance_by):
         text = (
             f"warning: balancing by {name!r} makes every row's value in that column public, although the model does "
             "not read it; to keep it private, balance without it, or train with --local"
         )
-        report(Notice(text, Topic.COLUMN_PUBLISHED))
+        report(Notice(text))
 
 
 def _check_same_encoding(options: ReadOptions, trained: Sequence[Column]) -> None:

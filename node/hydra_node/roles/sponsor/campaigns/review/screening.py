@@ -11,7 +11,7 @@ import filelock
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError, UnsupportedModelError
-from hydra_node.events import Busy, Listener, Note, Notice, Topic
+from hydra_node.events import Busy, Listener, Note, Notice
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemPosition, ReviewStore, Screen
 from hydra_node.system import extras
@@ -64,7 +64,7 @@ class Screening:
         if skipped:
             count = pluralize(len(skipped), "item")
             text = f"WARNING: {count} not checked for hate speech, because the setting moderation is {NO_MODEL}"
-            self.report(Notice(text, Topic.NOT_MODERATED, job=self.delivery.campaign))
+            self.report(Notice(text, job=self.delivery.campaign))
         else:
             self.report(Note(LIMITS))
 

@@ -17,7 +17,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.events import Listener, Notice, Topic
+from hydra_node.events import Listener, Notice
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.head import Head, head_of
@@ -101,7 +101,7 @@ class CurveTracker:
                 failures += 1
                 if failures == QUIET_FAILURES + 1:
                     text = f"warning: job {self.number} goes on, but this machine cannot {purpose} now: {error}"
-                    report(Notice(text, Topic.NOT_EVALUATED, job=self.number))
+                    report(Notice(text, job=self.number))
                 retry_at = time.monotonic() + pause
                 pause = min(2 * pause, MAX_RETRY_SECONDS)
             await asyncio.sleep(POLL_SECONDS)
