@@ -113,6 +113,8 @@ contract JobEscrow is PausableEntry {
     mapping(address account => uint256) public owed;
     /// @notice What has been forfeited. It stays here for ever, because not every token can be destroyed.
     uint256 public burned;
+    /// @notice When the operator's notice for a job ends, and with it all work and reveals; zero if it has given none.
+    mapping(uint256 jobId => uint40) public operatorDeadline;
     Limits private _limits;
     mapping(uint256 => Job) private _jobs;
     mapping(uint256 => Ledger) private _ledgers;
@@ -176,10 +178,14 @@ contract JobEscrow is PausableEntry {
 
     /// @notice Close a job to new participants. Trainers get a notice period, and a campaign closes at once.
     function giveNotice(uint256 jobId) external onlyController {
-        Job storage job_ = _jobs[jobId];
-        job_.canceledAt = uint40(block.timestamp);
-        uint40 noticeEnd = job_.canceledAt + (job_.kind == Kind.Training ? job_.noticeSeconds : 0);
-        _schedule(jobId, uint40(Math.min(noticeEnd, job_.workEnd)));
+        _giveNotice(jobId, _jobs[jobId].noticeSeconds);
+    }
+
+    /// @notice Like `giveNotice`, but with only the deployment's part of the notice. It also shortens a running notice.
+    /// @dev The sponsor chooses the window, so a notice that included it would let a hostile job hold stakes for days.
+    function giveOperatorNotice(uint256 jobId) external onlyController {
+        operatorDeadline[jobId] = uint40(block.timestamp) + _limits.noticeSeconds;
+        _giveNotice(jobId, _limits.noticeSeconds);
     }
 
     /// @notice End the work now, unless it has already ended.
@@ -280,6 +286,13 @@ contract JobEscrow is PausableEntry {
 
     function limits() external view returns (Limits memory) {
         return _limits;
+    }
+
+    function _giveNotice(uint256 jobId, uint32 noticeSeconds) private {
+        Job storage job_ = _jobs[jobId];
+        job_.canceledAt = uint40(block.timestamp);
+        uint40 noticeEnd = job_.canceledAt + (job_.kind == Kind.Training ? noticeSeconds : 0);
+        _schedule(jobId, uint40(Math.min(noticeEnd, job_.workEnd)));
     }
 
     /// @dev In a training job, an interim round may have opened just before the end of work, and two closing rounds may

@@ -71,6 +71,8 @@ contract Settlements {
     Voting public immutable voting;
     IRegistry public immutable submissions;
     IRegistry public immutable training;
+    /// @notice The account that may cancel any job. It is the host's on a hosted network, and zero on a public one.
+    address public immutable operator;
 
     mapping(uint256 => Round) private _rounds;
     mapping(uint256 voteId => Payout) private _payouts;
@@ -93,6 +95,7 @@ contract Settlements {
     error CannotOpenRound(uint256 jobId, uint32 round);
     error NotAppealable(uint256 jobId, uint32 round);
     error NotSponsor(uint256 jobId, address caller);
+    error NotOperator(address caller);
     error NotCancelable(uint256 jobId);
 
     constructor(
@@ -101,10 +104,11 @@ contract Settlements {
         Committees committees_,
         Voting voting_,
         IRegistry submissions_,
-        IRegistry training_
+        IRegistry training_,
+        address operator_
     ) {
         (token, escrow, committees, voting) = (token_, escrow_, committees_, voting_);
-        (submissions, training) = (submissions_, training_);
+        (submissions, training, operator) = (submissions_, training_, operator_);
     }
 
     /// @notice Make every transition that is due. Anyone may call this; after the job's expiry, one call ends it.
@@ -162,6 +166,16 @@ contract Settlements {
         if (msg.sender != job.sponsor) revert NotSponsor(jobId, msg.sender);
         if (job.endedAt != 0 || job.canceledAt != 0) revert NotCancelable(jobId);
         escrow.giveNotice(jobId);
+        if (!job.hasWork) _endUnused(jobId, job);
+    }
+
+    /// @notice Cancel anybody's job as the `operator`, even one that its sponsor has already canceled. Work is paid as after
+    /// `cancel`, but the notice is short, whatever the job's terms.
+    function cancelAsOperator(uint256 jobId) external {
+        if (msg.sender != operator) revert NotOperator(msg.sender);
+        Job memory job = escrow.job(jobId);
+        if (job.endedAt != 0 || escrow.operatorDeadline(jobId) != 0) revert NotCancelable(jobId);
+        escrow.giveOperatorNotice(jobId);
         if (!job.hasWork) _endUnused(jobId, job);
     }
 

@@ -75,7 +75,8 @@ enum SubmissionState {
 }
 
 /// @param shown Whether it was revealed, and not revoked before the campaign closed.
-/// @param revealBy The time from which it can no longer be revealed: one window after its commitment.
+/// @param revealBy The time from which it can no longer be revealed: one window after its commitment. The escrow's
+/// `operatorDeadline` can come sooner.
 /// @param payer The account that paid the bond; zero once the bond is settled.
 /// @param guaranteedItems How many of its items the budget covers, whatever others do later.
 struct Submission {
@@ -243,7 +244,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     function reveal(uint256 submissionId, bytes32 itemsRoot, uint32 itemCount, string calldata cid, bytes32 salt) external {
         Submission storage entry = _submissions[submissionId];
         if (entry.state != SubmissionState.Committed) revert WrongSubmissionState(submissionId, entry.state);
-        if (block.timestamp >= entry.revealBy) revert RevealTooLate(submissionId, entry.revealBy);
+        if (block.timestamp >= _revealBy(submissionId)) revert RevealTooLate(submissionId, _revealBy(submissionId));
         Bounds.checkCid(cid);
         (uint256 jobId, address contributor) = (submissionId >> 32, entry.contributor);
         bytes32 revealed = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, salt);
@@ -305,7 +306,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     /// @inheritdoc IRegistry
     function awaitsInputs(uint256 jobId) external view returns (bool) {
         Intake storage taken = _intakes[jobId];
-        return taken.unrevealed != 0 && block.timestamp < _submissions[jobId << 32 | taken.submissions].revealBy;
+        return taken.unrevealed != 0 && block.timestamp < _revealBy(jobId << 32 | taken.submissions);
     }
 
     /// @notice Revert with OutOfRange unless the deployment admits these terms.
@@ -474,6 +475,13 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         taken.submissions += 1;
         fee = submissionFee(jobId, taken.submissions, taken.itemCount, lot.itemCount, lot.invitation != address(0));
         taken.itemCount += lot.itemCount;
+    }
+
+    /// @dev The operator's notice ends reveals too. Otherwise a hostile sponsor could choose a long window, commit without
+    /// revealing, and so hold back everybody's pay and bonds.
+    function _revealBy(uint256 submissionId) private view returns (uint40) {
+        (uint40 usual, uint40 operators) = (_submissions[submissionId].revealBy, escrow.operatorDeadline(submissionId >> 32));
+        return operators != 0 && operators < usual ? operators : usual;
     }
 
     function _requireSponsor(uint256 jobId) private view {

@@ -31,7 +31,7 @@ FUNCTIONS = {
     "Committees": "collateral_percent members quorum required_stake tickets",
     "DrandBeacon": "genesis period relay round_after seed verify",
     "HydraToken": "allowance approve balance_of nonces permit total_supply transfer transfer_from",
-    "JobEscrow": "burned claim claimed collect job job_count ledger limits opening_fee owed",
+    "JobEscrow": "burned claim claimed collect job job_count ledger limits opening_fee operator_deadline owed",
     "Settlements": "advance appeal appeal_fee cancel continue_payout is_due next_round_at round unpaid",
     "StakeManager": (
         "account_of lease_seconds limit_weight mature maturity_seconds min_validator_stake "

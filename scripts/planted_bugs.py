@@ -59,8 +59,9 @@ RULES = {
         "terms.reward * MAX_FEE_PERCENT / 100": "terms.reward",
         "? 3 : 2": "? 2 : 2",
         "if (block.timestamp < _jobs[jobId].workEnd) ": "",
-        "? job_.noticeSeconds :": "? 0 :",
-        "job_.noticeSeconds : 0": "job_.noticeSeconds : job_.noticeSeconds",
+        "? noticeSeconds :": "? 0 :",
+        "noticeSeconds : 0": "noticeSeconds : noticeSeconds",
+        "_giveNotice(jobId, _limits.noticeSeconds)": "_giveNotice(jobId, _jobs[jobId].noticeSeconds)",
         "Math.min(noticeEnd, job_.workEnd)": "noticeEnd",
         "total >= _ledgers[jobId].total && ": "",
         "job_.reward - job_.validatorFee": "job_.reward",
@@ -117,6 +118,7 @@ RULES = {
         " && block.timestamp < job.expiry": "",
         "last ? rest : rest / 2": "rest",
         "job.validatorFee * elapsed": "0 * elapsed",
+        " || escrow.operatorDeadline(jobId) != 0": "",
         "_pay(jobId, address(0), fee);": "_pay(jobId, job.sponsor, fee);",
         "_pay(jobId, round_.challenger, juryFee);": "",
         "committees.release(jobId);": "",
@@ -131,6 +133,8 @@ RULES = {
         "covered < lot.minUnchecked": "false",
         "guaranteed < itemCount": "false",
         " || block.timestamp < entry.revealBy": "",
+        "operators != 0 && operators < usual": "false",
+        " && operators < usual": "",
         "if (entry.payer != address(0)) ": "",
         "_useNonce(contributor)": "nonces(contributor)",
         "if (!job.hasWork) escrow.recordWork(jobId);": "",
@@ -247,7 +251,7 @@ def compile_bugs(bugs: list[Bug]) -> Iterator[tuple[Bug, str]]:
 
 def detect(bug: Bug, code: str, suite: str | None) -> str | None:
     """Return a test that fails with the bug, trying the likeliest suites first."""
-    likeliest = [f"{bug.contract}|Deployment|Moves|Accusations", "Settlements|Committees", "Attacks", "."]
+    likeliest = [f"{bug.contract}|Deployment|Moves|Accusations", "Settlements|Committees|Operator", "Attacks", "."]
     for pattern in [suite] if suite else likeliest:
         if test := failing_test(pattern, {f"PLANTED_{bug.contract}": f"0x{code}"}):
             return test

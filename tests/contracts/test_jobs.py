@@ -19,6 +19,7 @@ from world import (
     HYDRA,
     JOB,
     OPENING_FEE,
+    PARAMETERS,
     REFUNDED,
     REWARD,
     SETTLED,
@@ -32,6 +33,8 @@ from world import (
     sign,
     wait_until,
 )
+
+from scripts.deploy import deploy
 
 TABLE = Path(__file__).parents[2] / "docs/reference/gas.md"
 COMMIT = (
@@ -180,6 +183,20 @@ def test_the_guardian_pauses_new_jobs_but_no_refund_or_withdrawal(world):
     assert world.escrow.job(1)["state"] == REFUNDED
     assert world.balances(world.sponsor, trainer) == [before[0] - OPENING_FEE, before[1] + TRAINER_STAKE]
     world.submissions.openCampaign(JOB, CAMPAIGN, {"from": world.sponsor})  # the pause has expired
+
+
+def test_only_a_deployments_operator_can_cancel_anybodys_job(world, tmp_path):
+    world.training.openTraining(JOB, TRAINING, [], {"from": world.sponsor})
+    with reverts(revert_pattern="NotOperator: .*"):
+        world.settlements.cancelAsOperator.call(1, {"from": world.treasury})
+
+    parameters = PARAMETERS | {"operator": world.stranger.address, "token": world.token.address}
+    hosted = deploy(world.treasury, parameters, tmp_path / "hosted.json")
+    escrow = hosted["JobEscrow"]
+    world.fund(world.sponsor, escrow)
+    hosted["TrainingRegistry"].openTraining(JOB, TRAINING, [], {"from": world.sponsor})
+    hosted["Settlements"].cancelAsOperator(1, {"from": world.stranger})
+    assert (escrow.job(1)["state"], escrow.owed(world.sponsor)) == (REFUNDED, REWARD)
 
 
 def test_gas_of_the_preceding_tests_is_as_documented_and_below_the_ceilings(world):

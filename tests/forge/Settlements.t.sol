@@ -287,6 +287,15 @@ contract SettlementsTest is World {
         _ended(State.Settled, REWARD);
     }
 
+    function test_a_public_deployment_has_no_operator() public {
+        vm.assertEq(settlements.operator(), address(0));
+        address[4] memory accounts = [TREASURY, GUARDIAN, address(system), SPONSOR];
+        for (uint256 i = 0; i < accounts.length; ++i) {
+            fails(Settlements.NotOperator.selector, accounts[i]);
+            settlements.cancelAsOperator(id);
+        }
+    }
+
     function test_cancellation_never_extends_a_job() public {
         reach(jobOf(id).workEnd - 1);
         cancel(id, SPONSOR);

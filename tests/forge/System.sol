@@ -12,6 +12,11 @@ contract System {
     mapping(string name => address) public addressOf;
     Factory private _factory = new Factory();
 
+    /// @notice Make the next deployment a hosted network's. The plan's public parameters name no operator.
+    function setOperator(address operator) external {
+        addressOf["operator"] = operator;
+    }
+
     /// @param packaged Whether to deploy the packaged, optimized bytecode instead of Forge's build.
     /// @param token An existing token, or zero.
     function deploy(address treasury, address guardian, bool packaged, address token, bool usesDrand) external {

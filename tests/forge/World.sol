@@ -49,6 +49,8 @@ abstract contract World {
 
     /// @dev Otherwise seeds are block hashes, which a test can choose.
     bool internal usesDrand;
+    /// @dev Zero, as on a public network, unless a test sets it before `setUp`.
+    address internal operator;
     System internal system;
     HydraToken internal token;
     StakeManager internal stakes;
@@ -84,6 +86,7 @@ abstract contract World {
         vm.warp(START);
         vm.roll(1000);
         system = new System();
+        system.setOperator(operator);
         system.deploy(TREASURY, GUARDIAN, packaged, address(token), usesDrand);
         token = HydraToken(system.addressOf("token"));
         stakes = StakeManager(system.addressOf("StakeManager"));

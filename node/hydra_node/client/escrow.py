@@ -57,7 +57,10 @@ class Escrowed(Handle[T]):
     """A job or a campaign."""
 
     def cancel(self) -> None:
-        """Cancel your job or campaign, or end it if it is overdue. Work that has begun is still paid."""
+        """Cancel your job or campaign, or end it if it is overdue. Work that has begun is still paid.
+
+        The owner of a hosted network can cancel anybody's. Trainers then get a notice of a minute.
+        """
         escrow.cancel(self._session, self.number)
 
     def appeal(self) -> None:

@@ -12,6 +12,7 @@ from filelock import FileLock, Timeout
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import hosted
@@ -24,11 +25,11 @@ from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
 from hydra_node.gateway import server as gateway
 from hydra_node.gateway.translation import Translation
-from hydra_node.hosting import backup, contributions, operator_api, reach
+from hydra_node.hosting import backup, cancellation, contributions, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, MemberBook
 from hydra_node.hosting.operator_api import HostState
-from hydra_node.hosting.treasury import OPERATOR, Treasury
+from hydra_node.hosting.treasury import OPERATOR, Treasury, require_this_release
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant import membership, networks
@@ -144,6 +145,7 @@ class HostedNetwork:
         with self._locked():
             if restore is not None:
                 self._restore(Path(restore))
+            require_this_release(folder)
             is_member = folder.exists() and session.host_key == folder.identity().public_key and session.has_wallet
             if not is_member:
                 self._prepare_to_join()
@@ -212,8 +214,7 @@ class HostedNetwork:
         """List the members with what each has contributed. Raises HydraError if the network is not running."""
         self._require_running()
         online = self._state().online
-        chain = ChainClient(self._rpc(), self._deployment(), state_dir=self._folder.run_folder)
-        chain.history.refresh()
+        chain = self._chain()
         totals = contributions.count(chain.history)
         members = []
         for member in self._book().members:
@@ -275,12 +276,19 @@ class HostedNetwork:
 
         That invitation is revoked, since the member could use it again. Others who have joined with it stay, but phones
         need a new link. The member keeps the files that it has already fetched.
+
+        Within seconds, the host cancels all of the member's jobs and campaigns. Certified steps and submitted data are
+        still paid, and stakes and bonds are free again a few minutes later.
         """
         self._require_running()
         book = self._book()
         found = book.named(member)
         book.remove(member)  # checks it before the question
-        self._session.confirm(f"Remove {found.name} ({found.account}), and revoke invitation {found.invitation}?")
+        question = f"Remove {found.name} ({found.account}), and revoke invitation {found.invitation}?"
+        if openings := cancellation.unended_jobs(self._chain().history, found.account):
+            names = ", ".join(display_name(each.kind, each.job_id) for each in openings)
+            question += f" This ends their {names}. Certified work and submitted data are still paid."
+        self._session.confirm(question)
         self._rpc().request(operator_api.REMOVE, found.account)
         return found.invitation
 
@@ -463,6 +471,12 @@ class HostedNetwork:
 
     def _deployment(self) -> Deployment:
         return Deployment.load(self._folder.deployment_file)
+
+    def _chain(self) -> ChainClient:
+        """Return a connection to the chain whose history is current."""
+        chain = ChainClient(self._rpc(), self._deployment(), state_dir=self._folder.run_folder)
+        chain.history.refresh()
+        return chain
 
     def _invite(self, uses: int, amount: Amount, *, is_for_owner: bool = False) -> HostInvitation:
         wei = positive_amount(amount, HYDRA_TOKEN)

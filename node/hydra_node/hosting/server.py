@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting
@@ -22,7 +23,7 @@ from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
-from hydra_node.hosting import reach, services, treasury
+from hydra_node.hosting import cancellation, reach, services, treasury
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
@@ -53,6 +54,7 @@ SURVEY_SECONDS = 120.0
 
 async def run(folder: HostFolder) -> None:
     """Host the network in `folder` until canceled, and create it first if it is new."""
+    treasury.require_this_release(folder)  # before anything is written, so that its own release can still open it
     options = folder.options()
     identity = folder.identity()
     operator = Identity.from_seed(folder.access(OPERATOR).secret)
@@ -112,7 +114,10 @@ class RunningHost:
         self._welcoming = asyncio.Lock()
 
     async def run_services(self) -> None:
-        """Deploy the contracts and fund the services unless that is done, and then keep the services running."""
+        """Deploy the contracts and fund the services unless that is done, and then keep the services running.
+
+        Meanwhile, cancel whatever a removed member has opened.
+        """
         funds = await asyncio.to_thread(Treasury.connect, self._folder, repairs_outbox=True)
         deployment = await asyncio.to_thread(funds.deploy)
         self._contracts = (funds, deployment)
@@ -121,8 +126,9 @@ class RunningHost:
             book = book.add_service(each.service, each.member_key, each.account, services.CREDITS * HYDRA_TOKEN.unit)
         self._adopt(book)
         await asyncio.to_thread(funds.welcome, deployment, *map(book.named, HostService))
+        client = ChainClient(funds.rpc, deployment, state_dir=self._folder.run_folder)
         async with in_background(*(each.run() for each in self._services.values())):
-            await asyncio.Event().wait()
+            await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 
     async def watch_surroundings(self) -> None:
         """Keep the router's port open, and notice a new address."""
@@ -195,7 +201,20 @@ class RunningHost:
         budget = None if member.is_service else MemberBudget()
         _, deployment = self._contracts
         api = MemberApi(self._member_api, deployment, lambda: self._book, budget)
-        return Caller(api.methods() | {greeting.WELCOME: partial(self._welcome, member)}, budget)
+        own: Methods = {
+            greeting.WELCOME: partial(self._welcome, member),
+            greeting.CANCEL: partial(self._cancel, member),
+        }
+        return Caller(api.methods() | own, budget)
+
+    def _cancel(self, caller: GroupMember, number: int) -> None:
+        """Cancel anybody's job or campaign, if the caller is the host's owner. Blocking."""
+        assert self._contracts is not None
+        funds, deployment = self._contracts
+        owner = self._book.owner
+        if owner is None or owner.key != caller.key:
+            raise RefusalError("only the host can cancel another member's job or campaign")
+        cancellation.cancel_jobs(ChainClient(funds.rpc, deployment), funds.sender, [number])
 
     async def _welcome(self, member: GroupMember) -> Any:
         """Fund a newcomer, and return the deployment. Those who arrive together are funded in one block."""

@@ -1,4 +1,7 @@
-"""The account that deploys a hosted network's contracts, owns all credits at first, and hands them out."""
+"""The account that deploys a hosted network's contracts, owns all credits at first, and hands them out.
+
+It is also the contracts' operator; see `cancellation`.
+"""
 
 from dataclasses import dataclass
 from typing import Self
@@ -27,6 +30,7 @@ PARAMETERS = Parameters(
     Profile.DEVNET,
     # No phase is shorter than a home link needs to recover. A phase still ends as soon as the validator has voted.
     min_window=60,
+    # This is all the notice that the host's own cancellation gives, so it also decides how soon a removal frees stakes.
     notice_seconds=60,
     max_duration=60 * 86_400,
     round_seconds=600,
@@ -38,6 +42,28 @@ PARAMETERS = Parameters(
 def account_of(folder: HostFolder) -> Address:
     """Return the treasury's account. Like that of any wallet, it is derived for the network."""
     return to_canonical_address(_wallet_of(folder).for_host(folder.identity().public_key).address)
+
+
+def require_this_release(folder: HostFolder) -> None:
+    """Raise HydraError if another release has created the network in `folder`, which then stays as it is.
+
+    Contracts cannot be upgraded. Unlike a public chain, this one does not run without its host, so only that release
+    can still pay out its credits. They are worth nothing on any other network.
+    """
+    if not folder.deployment_file.exists():
+        return
+    deployment = Deployment.load(folder.deployment_file)
+    if not releases.is_of_this_release(deployment):
+        raise HydraError(
+            f"{deployment.mismatch().what}. Its jobs, data, credits and unclaimed pay are unchanged",
+            remedy="install that release to go on with it, or to let members claim their pay and export their results; "
+            f"or, {_how_to_begin_anew(folder)}",
+        )
+
+
+def _how_to_begin_anew(folder: HostFolder) -> str:
+    commands = "hydra-node host stop; hydra-node config unset rpc; hydra-node config unset deployment"
+    return f"to host a new network with new credits, run: {commands}; then move {folder.path} away"
 
 
 def _wallet_of(folder: HostFolder) -> Wallet:
@@ -59,19 +85,17 @@ class Treasury:
         return cls(folder, rpc, Sender(rpc, _wallet_of(folder), outbox, repairs_outbox=repairs_outbox))
 
     def deploy(self) -> Deployment:
-        """Deploy the contracts unless the network has them. Raises HydraError if they are lost or outdated."""
+        """Deploy the contracts unless the network has them. Raises HydraError if they are lost."""
         file = self.folder.deployment_file
         if not file.exists():
-            return deploy.deploy(self.rpc, self.sender, file, PARAMETERS)
+            parameters = Parameters(PARAMETERS.profile, **PARAMETERS.overrides, operator=self.sender.address)
+            return deploy.deploy(self.rpc, self.sender, file, parameters)
         deployment = Deployment.load(file)
-        anew = f"to host a new network, stop this one and move {self.folder.path} away"
         try:
             deployment.check(self.rpc)
         except InvalidDeploymentError:  # deploying again would give the same addresses, and so hide the loss
             what = "the chain does not have this network's contracts, balances and jobs"
-            raise HydraError(what, remedy=f"restore a backup; or, {anew}") from None
-        if not releases.is_of_this_release(deployment):
-            raise HydraError(deployment.mismatch().what, remedy=f"install that release; or, {anew}")
+            raise HydraError(what, remedy=f"restore a backup; or, {_how_to_begin_anew(self.folder)}") from None
         return deployment
 
     def welcome(self, deployment: Deployment, *members: GroupMember) -> None:

@@ -8,10 +8,11 @@ import pytest
 
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import CommitteeDrawn, DrawRequested, JobOpened
 from hydra_node.chain.contracts import actions, beacon, lifecycle, plan
 from hydra_node.chain.contracts.client import ChainClient, connect
-from hydra_node.chain.contracts.deploy import creation_address, deploy
+from hydra_node.chain.contracts.deploy import check_parameters, creation_address, deploy
 from hydra_node.chain.contracts.verification import trusted_parties, verify
 from hydra_node.chain.deployment import InvalidDeploymentError
 from hydra_node.chain.enums import Role
@@ -64,6 +65,22 @@ def test_genuine_code_with_an_extra_controller_is_refused(
     genuine_token = plan.Parameters("public", token=eve.token.address)
     with pytest.raises(InvalidDeploymentError, match="StakeManager has the wrong controllers"):
         verify(eve.rpc, deploy(eve.rpc, eve.sender, tmp_path / "false.json", genuine_token))
+
+
+def test_only_a_hosted_network_may_have_an_operator(anvil_network: Network, tmp_path: Path) -> None:
+    eve = anvil_network.client()
+    assert eve.sender is not None
+    with_operator = plan.Parameters(token=eve.token.address, operator=eve.address)
+    with pytest.raises(InvalidDeploymentError, match="cancel anybody's job"):
+        check_parameters(eve.rpc, eve.address, with_operator)
+    deployment = deploy(eve.rpc, eve.sender, tmp_path / "operated.json", with_operator)
+    with pytest.raises(InvalidDeploymentError, match="cancel anybody's job"):
+        verify(eve.rpc, deployment)
+
+    assert deployment.origin is not None
+    denial = deployment.origin.replace(parameters=deployment.origin.parameters | {"operator": ZERO_ADDRESS})
+    with pytest.raises(InvalidDeploymentError, match="did not create"):
+        verify(eve.rpc, deployment.replace(origin=denial))
 
 
 def test_genuine_runtime_code_of_another_creation_is_refused(testnet: ChainClient) -> None:

@@ -45,9 +45,10 @@ def network(tmp_path: Path) -> Iterator[Computers]:
 
 
 def stamp(network: Computers, version: str, **more: object) -> None:
-    """Make the deployment file one of another release, which has a parameter that this one lacks."""
+    """Make the deployment file one of another release, whose parameters differ. Release 0.5 had no operator."""
     record = network.deployment.to_dict() | {"release": version, **more}
     record["origin"]["parameters"]["obsolete"] = 1
+    del record["origin"]["parameters"]["operator"]
     (network.folder / "deployment.json").write_text(json.dumps(record))
 
 

@@ -1,6 +1,7 @@
 """A hosted network is restarted, damaged, backed up and moved, and gives phones HTTPS."""
 
 import json
+import re
 import shutil
 import socket
 import time
@@ -120,6 +121,27 @@ def test_a_member_goes_on_after_a_move(host: Hosted, tmp_path: Path) -> None:
                 second.volunteer.start()
     finally:
         ann.volunteer.stop()
+
+
+def test_a_network_of_an_earlier_release_is_kept_and_the_remedy_begins_a_new_one(host: Hosted) -> None:
+    host.network.stop()
+    record = json.loads(host.folder.deployment_file.read_text()) | {"release": "0.4.0"}
+    del record["origin"]["parameters"]["operator"]
+    host.folder.deployment_file.write_text(json.dumps(record))
+
+    def contents() -> dict[Path, bytes]:
+        return {file: file.read_bytes() for file in host.folder.path.rglob("*") if file.is_file()}
+
+    before = contents()
+    with pytest.raises(HydraError, match=r"needs Hydra 0\.4.*unclaimed pay are unchanged") as refused:
+        host.network.start()
+    assert contents() == before
+
+    for command in re.findall(r"hydra-node ([a-z ]+);", refused.value.remedy):
+        assert run_in(host.home, *command.split()).returncode == 0
+    host.folder.path.rename(host.home / "earlier")
+    with hosted(host.home) as new:
+        assert [each.name for each in new.network.members() if each.may_sponsor]
 
 
 def test_bad_input_changes_nothing(tmp_path: Path) -> None:

@@ -71,9 +71,7 @@ def reserve(services: Services, job_id: int, size: int) -> None:
         else:
             with contextlib.suppress(FileNotFoundError, ValueError):  # declined meanwhile, or damaged
                 total += int(file.read_bytes())
-    # Credits are free, so on a hosted network one member could reserve the whole disk, even beyond its removal.
-    needed = size if services.watch.client.rpc.host_key is not None else total
-    if needed > free_disk(services.host.store):
+    if total > free_disk(services.host.store):
         raise UnsuitableJobError("not enough disk space besides this validator's other jobs")
 
 

@@ -62,6 +62,7 @@ _TEMPLATES = {
     "NotInvited": "{contributor} has no valid invitation to campaign {jobId}",
     "NotMember": "{validator} is not on the committee of job {jobId}, or another move came first",
     "NotRevocable": "campaign {jobId} has no unused invitation {invitation}",
+    "NotOperator": "{caller} is not the network's operator",
     "NotSponsor": "{caller} is not the job's sponsor",
     "NotTrainer": "{account} has not joined the job, has left it or is banned",
     "NotWaiting": "{account} has not joined the job, or has been given a seat",

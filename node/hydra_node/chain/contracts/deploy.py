@@ -19,7 +19,7 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.contracts.plan import Parameters
-from hydra_node.chain.contracts.verification import check_window
+from hydra_node.chain.contracts.verification import check_operator, check_window
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
@@ -49,6 +49,7 @@ class Funds:
 def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
     """Query the token and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
     values = _values(rpc, deployer, parameters)
+    check_operator(rpc, values)
     check_window(rpc, int(values["min_window"]))
     for contract in plan.contracts_of(deployer, values):
         try:

@@ -120,6 +120,9 @@ class JobEscrow(Contract):
     def opening_fee(self, reward: int) -> int:
         return self.view("openingFee", reward)
 
+    def operator_deadline(self, job_id: int) -> int:
+        return self.view("operatorDeadline", job_id)
+
     def owed(self, account: str) -> int:
         return self.view("owed", account)
 

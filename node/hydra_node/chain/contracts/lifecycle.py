@@ -139,7 +139,7 @@ def end_reason(history: EventStore, job_id: int) -> str:
     """Explain why a job ended."""
     job = job_state(history, job_id)
     if job.canceled_at and not (job.kind == Kind.CAMPAIGN and job.has_work):  # that only closes it early
-        return "its sponsor canceled it"
+        return "it was canceled"
     if not job.started_at:
         reasons = sorted({repr(event.reason) for event in history.find(Declined, job_id=job_id)})
         return "too few validators accepted it" + (f" ({'; '.join(reasons[:3])})" if reasons else "")

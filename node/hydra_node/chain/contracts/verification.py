@@ -5,6 +5,7 @@ from itertools import pairwise
 from statistics import median_low
 
 from hydra_node.chain.abi.codec import encode_call
+from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.client import ChainClient
@@ -18,7 +19,7 @@ from hydra_node.chain.rpc.client import Rpc
 
 _REMEDY = "use the release of Hydra that deployed the contracts, or ask for a new link"
 _SAMPLED_BLOCKS = 6
-_ACCOUNTS = {"deployer", "treasury", "guardian", "token"}
+_ACCOUNTS = {"deployer", "treasury", "guardian", "operator", "token"}
 _DRAND_NETWORK = {"drand_key", "drand_genesis", "drand_period"}
 
 
@@ -43,11 +44,13 @@ def verify_contracts(rpc: Rpc, deployment: Deployment) -> None:
     Raises:
         WrongChainError: The endpoint serves another chain.
         InvalidDeploymentError: A contract is missing, of another origin, older than stated, or has other controllers.
+            Or a network that is not hosted has an operator.
     """
     origin = _origin_of(deployment)
     values = plan.parse_values(origin.parameters)
     if not is_of_this_release(deployment):
         raise InvalidDeploymentError("this release's code did not create these contracts", remedy=_REMEDY)
+    check_operator(rpc, values)
     try:
         deployment.check(rpc)
     except InvalidDeploymentError as error:
@@ -67,6 +70,20 @@ def verify_contracts(rpc: Rpc, deployment: Deployment) -> None:
             )
         if int.from_bytes(_read(rpc, contract, "createdAt")) < scanned_from:
             raise InvalidDeploymentError(f"starting at block {deployment.block} would hide events", remedy=_REMEDY)
+
+
+def check_operator(rpc: Rpc, values: plan.Values) -> None:
+    """Raise InvalidDeploymentError if a deployment's parameters name an operator, unless a host serves the chain.
+
+    The members of a hosted network trust its host with everything anyway. The chain's ID does not tell whether there is
+    a host, since a link can name any.
+    """
+    if values["operator"] != ZERO_ADDRESS and rpc.host_key is None:
+        raise InvalidDeploymentError(
+            f"these contracts would let the operator {values['operator']} cancel anybody's job",
+            expected="no operator, except on a hosted network",
+            remedy="use a deployment without one",
+        )
 
 
 def check_window(rpc: Rpc, window: int) -> None:

@@ -24,6 +24,8 @@ WELCOME = "hydra_welcome"
 """The JSON-RPC method that funds a new member, and returns the network's deployment."""
 STANDING = "hydra_standing"
 """The JSON-RPC method that takes an account's address, and returns its `Standing`."""
+CANCEL = "hydra_cancel"
+"""The JSON-RPC method with which the host's owner cancels the job or campaign with a given number, whoever's it is."""
 
 
 class Application(msgspec.Struct, frozen=True):

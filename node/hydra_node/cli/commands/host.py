@@ -132,7 +132,8 @@ def remove(
 ) -> None:
     """Remove a member, or revoke an invitation.
 
-    Removing a member also revokes its invitation. Others who have joined with it stay, but phones need a new link.
+    Removing a member ends its jobs and campaigns; work that has been done for them is still paid. It also revokes the
+    member's invitation. Others who have joined with it stay, but phones need a new link.
 
     Example: hydra-node host remove eve
     """

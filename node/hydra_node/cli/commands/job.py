@@ -39,7 +39,7 @@ def cancel(number: NumberArgument, client: Client) -> None:
 
     A job ends at once if training has not begun, and otherwise after a paid notice period. A campaign closes at once:
     what was submitted is scored and paid, you get the dataset, and the rest is refunded. Also ends and refunds an
-    overdue job or campaign, which validators normally do.
+    overdue job or campaign, which validators normally do. The host of a network can cancel anybody's.
 
     Example: hydra-node job cancel 2
     """

@@ -8,6 +8,7 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
+from hydra_node.chain.rpc import greeting
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, TokensMoved, Topic
@@ -59,15 +60,22 @@ async def wait_for_replication(client: ChainClient, job: int, report: Listener) 
 
 
 def cancel(session: Session, number: int) -> None:
-    """Cancel a job or campaign once the user has agreed, or end it if it is overdue."""
+    """Cancel a job or campaign once the user has agreed, or end it if it is overdue.
+
+    The owner of a hosted network can also cancel a member's. The host refuses that to anybody else.
+    """
     client = session.signer
-    session.confirm(f"Cancel {job_name(client, number)}? Work that has begun is still paid.")
+    is_own = client.escrow.job(number).sponsor == client.address
+    name = job_name(client, number) if is_own else f"somebody else's {job_name(client, number)}"
+    session.confirm(f"Cancel {name}? Work that has begun is still paid.")
     client.history.refresh()
     lifecycle.advance(client, number)
     job = client.escrow.job(number)
-    if not job.ended_at and not job.canceled_at:
+    if not job.ended_at and not is_own and session.host_key is not None:
+        client.rpc.request(greeting.CANCEL, number)
+    elif not job.ended_at and not job.canceled_at:
         client.settlements.cancel(number)
-        job = client.escrow.job(number)
+    job = client.escrow.job(number)
     if job.ended_at:
         refund = collect_refund(client, number)
         session.report(TokensMoved(f"{refund.message}; it has ended", Topic.REFUNDED, refund.amount_wei, job=number))

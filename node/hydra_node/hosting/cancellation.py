@@ -1,0 +1,72 @@
+"""How a host cancels its members' jobs and campaigns. Its treasury is the contracts' *operator*, which may cancel any.
+
+A removal changes the book, and a cancellation is a transaction, so the two cannot happen in one step. The host may be
+killed between them, and an opening that the member has sent just before may be mined just after. The host therefore
+keeps no list of what it has yet to cancel. Whenever the book or the chain changes, it compares the two again.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+
+from hydra_node.chain.bindings.events import JobOpened
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.devnet.embedded.evm import EvmChain
+from hydra_node.errors import HydraError
+from hydra_node.hosting.members import MemberBook
+
+log = logging.getLogger(__name__)
+
+CHECK_SECONDS = 0.5
+RETRY_SECONDS = 5.0
+_GAS = 1_000_000  # an estimate would be too low if the validator accepted the job in the same block
+
+
+def unended_jobs(history: EventStore, sponsor: str) -> list[JobOpened]:
+    """Return the openings of an account's jobs and campaigns that have not ended, as of the history's last refresh."""
+    return [each for each in history.find(JobOpened, sponsor=sponsor) if not job_state(history, each.job_id).ended_at]
+
+
+def cancel_jobs(client: ChainClient, operator: Sender, numbers: Collection[int]) -> None:
+    """Cancel jobs and campaigns with the operator's short notice, and return once that is mined. It is safe to repeat.
+
+    Raises:
+        RevertedError: One of them does not exist, or has ended just now.
+    """
+    escrow = client.escrow
+    due = [number for number in numbers if not escrow.job(number).ended_at and not escrow.operator_deadline(number)]
+    operator.send_all([client.settlements.call("cancelAsOperator", number, gas=_GAS) for number in due])
+
+
+async def enforce_removals(
+    chain: EvmChain, book: Callable[[], MemberBook], client: ChainClient, operator: Sender
+) -> None:
+    """Cancel every job and campaign that a removed member has opened, until this task is canceled.
+
+    Args:
+        chain: The host's chain, which is read only to notice a new block.
+        book: Returns the current book.
+        client: A connection to that chain.
+        operator: The treasury's sender.
+    """
+
+    def cancel_jobs_of(accounts: list[str]) -> None:
+        client.history.refresh()
+        openings = [each for account in accounts for each in unended_jobs(client.history, account)]
+        cancel_jobs(client, operator, [each.job_id for each in openings])
+
+    compared = None
+    while True:
+        removed = [member.account for member in book().members if member.is_removed]
+        current = (removed, chain.head.block_number)
+        if removed and current != compared:
+            try:
+                await asyncio.to_thread(cancel_jobs_of, removed)
+                compared = current
+            except (HydraError, OSError) as error:
+                log.warning("cannot cancel a removed member's jobs yet, and will try again: %s", error)
+                await asyncio.sleep(RETRY_SECONDS)
+        await asyncio.sleep(CHECK_SECONDS)

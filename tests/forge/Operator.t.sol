@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: MIT
+pragma solidity 0.8.28;
+
+import {Controlled} from "../../contracts/base/Controlled.sol";
+import "./World.sol";
+
+/// @notice A deployment with an operator, whose sponsor has chosen the longest window.
+contract OperatorTest is World {
+    uint256 private constant NOTICE = 1 days;
+
+    function setUp() public override {
+        operator = address(0x09E);
+        super.setUp();
+        offer.window = 2 days;
+    }
+
+    function test_nobody_else_can_cancel_as_the_operator() public {
+        uint256 id = openTraining();
+        fails(Settlements.NotOperator.selector, SPONSOR);
+        settlements.cancelAsOperator(id);
+        fails(Controlled.Unauthorized.selector, operator);
+        escrow.giveOperatorNotice(id);
+    }
+
+    function test_a_job_without_work_ends_at_once() public {
+        uint256[2] memory ids = [openTraining(), open(Kind.Campaign, SPONSOR)];
+        join(ids[0], WORKER);
+        for (uint256 i = 0; i < ids.length; ++i) {
+            _cancel(ids[i]);
+            require(jobOf(ids[i]).state == State.Refunded);
+        }
+        training.release(ids[0], WORKER);
+        eq(allocated(Role.Trainer, WORKER) + allocated(Role.Validator, validator(0)), 0);
+    }
+
+    function test_the_notice_leaves_out_the_window_and_work_is_paid() public {
+        uint256 id = work(openTraining());
+        cancel(id, SPONSOR);
+        _cancel(id);
+        eq(jobOf(id).workEnd, block.timestamp + NOTICE);
+        fails(Settlements.NotCancelable.selector);
+        _cancel(id);
+
+        certify(id, 50);
+        next(id);
+        decide(id, 6, paying(id, WORKER, PAY / 2));
+        next(id);
+        require(jobOf(id).state == State.Settled);
+        eq(claim(id, WORKER, PAY / 2), PAY / 2);
+        training.release(id, WORKER);
+        eq(allocated(Role.Trainer, WORKER), 0);
+    }
+
+    function test_an_ended_job_cannot_be_canceled() public {
+        uint256 id = openTraining();
+        cancel(id, SPONSOR);
+        fails(Settlements.NotCancelable.selector);
+        _cancel(id);
+    }
+
+    function test_a_missing_reveal_delays_the_round_by_the_notice_at_most() public {
+        uint256 id = openCampaign();
+        (uint256 honest, uint256 withheld) = (submit(id, WORKER), submit(id, SPONSOR));
+        _cancel(id);
+        eq(jobOf(id).workEnd, block.timestamp);
+        skip(NOTICE - 1);
+        show(honest);
+        require(!settlements.isDue(id));
+        skip(1);
+        advance(id);
+        require(roundOf(id).stage == Stage.Voting);
+        fails(SubmissionRegistry.RevealTooLate.selector);
+        show(withheld);
+    }
+
+    function test_the_notice_extends_no_reveal() public {
+        offer.window = WINDOW;
+        uint256 id = openCampaign();
+        uint256 late = submit(id, WORKER);
+        _cancel(id);
+        skip(WINDOW);
+        fails(SubmissionRegistry.RevealTooLate.selector);
+        show(late);
+    }
+
+    function _cancel(uint256 id) private {
+        by(operator);
+        settlements.cancelAsOperator(id);
+    }
+}
