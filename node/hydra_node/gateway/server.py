@@ -14,6 +14,7 @@ from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
 from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.address import default_route_host
+from hydra_node.system.logs import log_refusal
 from hydra_node.web.server import WebServer
 
 STATIC = Path(__file__).parent / "static"
@@ -90,7 +91,7 @@ async def _hide_endpoint(request: web.Request, handler: Handler) -> web.StreamRe
     try:
         return await handler(request)
     except (RpcError, RpcUnavailableError) as error:
-        _log.warning("a visitor's request failed: %s", error)
+        log_refusal(_log, "a visitor's request failed: %s", error)
         raise web.HTTPServiceUnavailable(text="The gateway cannot reach the chain. Try again in a moment.") from None
 
 

@@ -2,19 +2,44 @@
 
 import json
 import logging
+import time
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from functools import lru_cache
 from types import MappingProxyType
 from typing import TextIO
 
 Value = int | str | None
 _CONTEXT: ContextVar[Mapping[str, Value | Callable[[], Value]]] = ContextVar("context", default=MappingProxyType({}))
+MAX_REFUSALS_PER_HOUR = 10
+"""How many different refusals of one kind are named."""
+_MAX_REFUSAL_TEXT = 500
 
 
 def bind_context(**fields: Value | Callable[[], Value]) -> None:
     """Add `fields` to later log records of this task and the tasks it starts. Callables are evaluated per record."""
     _CONTEXT.set({**_CONTEXT.get(), **fields})
+
+
+def log_refusal(log: logging.Logger, template: str, *arguments: object) -> None:
+    """Warn that another party's input was refused, in such a way that a flood of input is no flood of warnings.
+
+    The same text is a warning once an hour. Senders can vary the text at will, so only `MAX_REFUSALS_PER_HOUR` texts of
+    one `template` are warnings. All others are logged at the debug level.
+    """
+    text = (template % arguments)[:_MAX_REFUSAL_TEXT]
+    named = _named_refusals(template, hour=int(time.monotonic() // 3600))
+    is_new = text not in named and len(named) < MAX_REFUSALS_PER_HOUR
+    if is_new:
+        named.add(text)
+    log.log(logging.WARNING if is_new else logging.DEBUG, "%s", text)
+
+
+@lru_cache(maxsize=256)
+def _named_refusals(template: str, hour: int) -> set[str]:
+    """Return the one mutable set of the texts that were logged for a template in an hour."""
+    return set()
 
 
 def configure(level: str, stream: TextIO) -> None:

@@ -8,18 +8,19 @@ import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from functools import cached_property
-from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from aiohttp import hdrs, web
+from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler, Middleware
 
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import is_allowed_host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.rate_limit import subnet_of
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -48,22 +49,25 @@ _HEADERS: Final = {
 _BEHIND_PROXY: Final = web.AppKey("behind_proxy", bool)
 
 
+def _is_own_failure(record: logging.LogRecord) -> bool:
+    """Filter out the traceback that aiohttp logs for each malformed request, and name the refusal instead."""
+    error = record.exc_info[1] if record.exc_info else None
+    if isinstance(error, HttpProcessingError):
+        log_refusal(log, "refused a malformed HTTP request (%s)", type(error).__name__)
+    return not isinstance(error, HttpProcessingError)
+
+
+_requests_log = log.getChild("requests")
+_requests_log.addFilter(_is_own_failure)
+
+
 def client_subnet(request: web.Request) -> str:
-    """Return the key of a client's limits: its /24 or /48 subnet, or its own address on a private network."""
+    """Return the key of a client's limits: its /24 or /48 subnet, or its own address on a local network."""
     address = request.remote or ""
     forwarded = request.headers.getall(hdrs.X_FORWARDED_FOR, ())
     if request.app[_BEHIND_PROXY] and forwarded:
         address = forwarded[-1].rpartition(",")[2].strip()  # the client writes all entries but the proxy's
-    return _subnet(address)
-
-
-def _subnet(address: str) -> str:
-    try:
-        parsed = ip_address(address)
-    except ValueError:
-        return ""
-    host = str(parsed.ipv4_mapped or parsed) if isinstance(parsed, IPv6Address) else str(parsed)
-    return subnet_of(host) or host
+    return subnet_of(address)
 
 
 class WebServer:
@@ -111,7 +115,12 @@ class WebServer:
                 f"cannot serve the page at {host}:{port} ({error.strerror})", remedy="choose another --web"
             ) from None
         runner = web.AppRunner(
-            self._app, access_log=None, shutdown_timeout=0.5, keepalive_timeout=IDLE_SECONDS, auto_decompress=False
+            self._app,
+            logger=_requests_log,
+            access_log=None,
+            shutdown_timeout=0.5,
+            keepalive_timeout=IDLE_SECONDS,
+            auto_decompress=False,
         )
         tasks = TaskOwner()
         with listener:
@@ -133,11 +142,11 @@ class WebServer:
             try:
                 client, address = await asyncio.get_running_loop().sock_accept(listener)
             except OSError as error:
-                log.warning("failed to accept a connection: %s", error)
+                log_refusal(log, "failed to accept a connection: %s", error)
                 await asyncio.sleep(1.0)  # typically out of file descriptors
                 continue
             self._sockets = {each: subnet for each, subnet in self._sockets.items() if each.fileno() >= 0}
-            self._sockets[client] = _subnet(address[0])
+            self._sockets[client] = subnet_of(address[0])
             if len(self._sockets) > MAX_CONNECTIONS:
                 largest, _ = Counter(self._sockets.values()).most_common(1)[0]
                 oldest = next(each for each, subnet in self._sockets.items() if subnet == largest)

@@ -77,7 +77,7 @@ async def test_large_dht_records_do_not_multiply_what_a_subnet_gets(monkeypatch:
         for tick in range(100 * seconds):
             patch.setattr(asyncio.get_running_loop(), "time", lambda now=tick / 100: now)
             with contextlib.suppress(InvalidDatagramError):
-                sent += len(dht.answer(request, "9.9.9.9"))
+                sent += len(dht.answer(request, "subnet"))
     assert 50_000 < sent / seconds < 110_000
 
 

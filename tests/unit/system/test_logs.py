@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from hydra_node.system.logs import bind_context, configure
+from hydra_node.system.logs import MAX_REFUSALS_PER_HOUR, bind_context, configure, log_refusal
 
 log = logging.getLogger("hydra_node.somewhere")
 
@@ -81,3 +81,16 @@ def test_traceback_stays_in_one_json_line() -> None:
         log.exception("no sum")
     (line,) = stream.getvalue().splitlines()
     assert json.loads(line)["trace"].endswith("ValueError: of 3")
+
+
+def test_a_flood_of_refusals_is_not_a_flood_of_warnings(caplog: pytest.LogCaptureFixture) -> None:
+    for _ in range(100):
+        log_refusal(log, "refused a sample from %s", "eve")
+    assert caplog.messages == ["refused a sample from eve"]
+
+    for number in range(100):
+        log_refusal(log, "refused a sample from %s", f"sybil {number}")
+    assert len(caplog.messages) == MAX_REFUSALS_PER_HOUR
+
+    log_refusal(log, "refused another kind of sample: %s", "x" * 100_000)
+    assert caplog.messages[-1].startswith("refused another kind") and len(caplog.messages[-1]) < 1000

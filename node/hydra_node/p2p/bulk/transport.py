@@ -56,6 +56,7 @@ from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer, Message, decode_body
 from hydra_node.p2p.transport.tcp import Listener
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -384,7 +385,7 @@ class BulkTransport:
         except PeerDisconnectedError as error:
             log.debug("%s", error)
         except (HydraError, OSError) as error:
-            log.warning("closing bulk connection: %s", error)
+            log_refusal(log, "closing bulk connection: %s", error)
         finally:
             del self._receivers[receiver]
             receiver.close()

@@ -20,6 +20,7 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.manager import MAX_PEERS, Transport
 from hydra_node.p2p.transport.probe import probe
+from hydra_node.p2p.transport.rate_limit import THIS_MACHINE
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +54,9 @@ class DhtOverTcp:
         host = self._transport.host_of(sender)
         if not host:  # a relay would hide the subnet, to which the DHT's limits apply
             raise UnexpectedFrameError("DHT requests need a direct connection")
-        return Message(self._dht.answer(message.body, host))
+        # The host's own validator announces every file that it keeps, so it must not count as a member would.
+        subnet = host if host in THIS_MACHINE else self._transport.owner_of(sender)
+        return Message(self._dht.answer(message.body, subnet))
 
     async def _ask_host(self, host: PeerId, datagram: bytes, address: Address) -> None:
         async with self._requests:

@@ -112,8 +112,8 @@ class RecordStore:
     """Valid records by key and publisher. An invalid, expired or older record never replaces a valid one.
 
     At MAX_PUBLISHERS per key or MAX_RECORDS in total, a new record evicts one from the subnet that stored the most, if
-    that subnet has more than the sender's. A flood can thus neither evict nor lock out others. Records without a subnet
-    (see `rate_limit.subnet_of`), such as this node's own, are never evicted. Callers pass Unix time.
+    that subnet has more than the sender's. A flood can thus neither evict nor lock out others. This node's own records
+    have no subnet (see `rate_limit.subnet_of`), and are never evicted. Callers pass Unix time.
     """
 
     def __init__(self) -> None:

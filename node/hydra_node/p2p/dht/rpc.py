@@ -27,7 +27,7 @@ from hydra_node.p2p.dht.records import decode as decode_record
 from hydra_node.p2p.dht.records import encode as encode_record
 from hydra_node.p2p.errors import InvalidDatagramError, InvalidDhtRecordError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.transport.rate_limit import Cookies, RateLimit, subnet_of
+from hydra_node.p2p.transport.rate_limit import THIS_MACHINE, Cookies, RateLimit, subnet_of
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +110,7 @@ class RoutingTable:
 
     def _has_room(self, node: Node) -> bool:
         subnet = subnet_of(node.ip)
-        if not subnet:
+        if subnet in THIS_MACHINE:
             return True
         bucket = self._bucket(node)
         here = [*bucket.nodes.values(), *bucket.replacement_nodes.values()]
@@ -137,6 +137,8 @@ MAX_PENDING = 1024
 MAX_ATTEMPTS = 3
 """Transmissions of a request before the node is considered dead, since packet loss is routine."""
 MAX_CACHED = 4096
+_UNPROVEN = "unproven"
+"""The one subnet of all records that come without a cookie. A forger could otherwise claim a new subnet for each."""
 SILENCE_SECONDS = 60.0
 """Time without a datagram from the internet after which UDP may be blocked. An idle node asks twice as often."""
 
@@ -211,8 +213,9 @@ class DhtProtocol(asyncio.DatagramProtocol):
 
     def replicate(self, contact: Contact, records: list[Record]) -> None:
         """Send records to a node without waiting for responses."""
+        cookie = self._remote_cookies.get(contact.address, b"")
         for record in records:
-            request = Store(self._tag(), self._sender(), encode_record(record), prove=False)
+            request = Store(self._tag(), self._sender(), encode_record(record), cookie=cookie, prove=False)
             self._send_request(request, contact.address, is_repeat=False)
 
     # asyncio callbacks
@@ -322,25 +325,27 @@ class DhtProtocol(asyncio.DatagramProtocol):
 
     # Inbound requests
 
-    def answer(self, data: bytes, host: str) -> bytes:
+    def answer(self, data: bytes, subnet: str) -> bytes:
         """Answer a request that came over TCP, which proves its source like a cookie. Raises InvalidDatagramError."""
         request = messages.decode(data)
         if not isinstance(request, Request):
             raise InvalidDatagramError("not a DHT request")
-        if not self._limit.allow(host, self._loop.time()):
+        if not self._limit.allow(subnet, self._loop.time()):
             raise InvalidDatagramError("subnet rate limit exceeded")
-        response = self._respond(request, subnet_of(host))
+        response = self._respond(request, subnet)
         return messages.encode(messages.sign(self._identity, response) if request.prove else response)
 
     def _serve(self, request: Request, address: Address) -> None:
         now = self._loop.time()
-        if not self._limit.allow(address[0], now):
+        subnet = subnet_of(address[0])
+        if not self._limit.allow(subnet, now):
             raise InvalidDatagramError("subnet rate limit exceeded")
-        match request:
-            case Find() | Store(nodes=True) if not self._cookies.verify(request.cookie, *address, now):
+        if not isinstance(request, Ping) and not self._cookies.verify(request.cookie, *address, now):
+            if isinstance(request, Find) or request.nodes:
                 self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
                 return
-        response = self._respond(request, subnet_of(address[0]))
+            subnet = _UNPROVEN
+        response = self._respond(request, subnet)
         self._send(messages.sign(self._identity, response) if request.prove else response, address)
         if request.sender != messages.CLIENT_ID:
             self._verify_requester(request.sender, address)

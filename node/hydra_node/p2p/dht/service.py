@@ -25,6 +25,7 @@ from hydra_node.p2p.dht import over_tcp, udp
 from hydra_node.p2p.dht.messages import Address, Contact, Response
 from hydra_node.p2p.dht.records import (
     CLOCK_SKEW,
+    MAX_PUBLISHERS,
     MAX_TTL,
     Record,
     RecordStore,
@@ -317,6 +318,8 @@ class Bootstrapper:
 STATE_FILE = "dht.json"
 MAX_FOUND = 512
 MAX_LOADED_CONTACTS = 64
+MAX_HANDED_OVER = 256
+"""The most records that a new contact is sent, since anybody can become one. Publishers repeat the others in time."""
 REPUBLISH_SECONDS = 20.0
 """The first interval for republishing a record, short since a new network changes fast. It doubles up to TTL / 3."""
 SEQUENCE_MARGIN = 60_000
@@ -453,7 +456,9 @@ class Dht:
 
         async def query(contact: Contact) -> Response | None:
             first = page = await self._protocol.find(contact, location, records=True)
-            while page is not None:
+            for _ in range(MAX_PUBLISHERS):  # or a node could answer with pages of invalid records for ever
+                if page is None:
+                    break
                 last = self._collect(page, location, found)
                 if not (page.more and last and len(found) < MAX_FOUND):
                     break
@@ -547,13 +552,15 @@ class Dht:
             if not item.replicated:
                 item.due = self._now()
         mine = {location_of(key) for key in self._published}
-        for location in self._near_to(contact):
+        handed_over: list[Record] = []
+        for location in self._near_to(contact)[:MAX_HANDED_OVER]:
             near = [c for c in self._table.near(location, REPLICAS + 1) if c != contact]
             own = Contact(self._protocol.node_id, "", 0).distance(location)
             nearest = not near or own < near[0].distance(location)
             belongs = len(near) < REPLICAS or contact.distance(location) < near[-1].distance(location)
             if belongs and (nearest or location in mine):
-                self._protocol.replicate(contact, self._storage.get(location, now))
+                handed_over += self._storage.get(location, now)
+        self._protocol.replicate(contact, handed_over[:MAX_HANDED_OVER])
         self._wakeup.set()
         self._bootstrapper.on_contact(contact)
         if len(self.contacts) == 1:

@@ -36,6 +36,7 @@ from hydra_node.p2p.node.peer import BLOCKS_PROTOCOL, PeerNode
 from hydra_node.p2p.tasks import cancel_all, race
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -190,7 +191,7 @@ class BlockExchange:
         response = await self._node.request(peer, PROTOCOL, bytes(cid), timeout=REQUEST_SECONDS)
         block = bytes(response.payload)
         if len(block) > MAX_BLOCK_BYTES or not await to_store_thread(cid.matches, block):
-            log.warning("banning peer %s for sending an invalid block", peer)
+            log_refusal(log, "banning peer %s for sending an invalid block", peer)
             self.banned[peer] = None
             raise MalformedFrameError(f"peer {peer} sent {len(block)} bytes that are not block {cid}")
         return block

@@ -131,11 +131,12 @@ class Reachability:
         return [*local_hosts("::"), *local_hosts(ANY_IPV4), *(report.result.host for report in self.reports)]
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Dial the requester back. Raises MalformedFrameError."""
+        """Dial the requester back. Raises MalformedFrameError or PeerBusyError."""
         request = decode_body(DialBack, message.body)
         host = self._transport.host_of(sender)
         failure = "the request came through a relay"
         if host:
+            self._transport.charge_handshake(sender)
             failure = await _dial_error(PeerAddress(host, request.port, sender))
         return Message(msgspec.msgpack.encode(DialBackResult(host, failure[:MAX_FAILURE_TEXT], self._relays)))
 

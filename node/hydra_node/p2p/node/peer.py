@@ -36,7 +36,7 @@ from hydra_node.p2p.transport.peerstore import (
     read_state,
     save_state,
 )
-from hydra_node.p2p.transport.rate_limit import subnet_of
+from hydra_node.p2p.transport.rate_limit import THIS_MACHINE, subnet_of
 from hydra_node.p2p.transport.relay import Relay
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from hydra_node.system import release
@@ -97,7 +97,9 @@ class PeerNode:
         self._peerstore = PeerStore()
         self._transport = Transport(identity, self._peerstore, options.membership)
         self._handlers = self._transport.handlers
-        self.relay = Relay(self._transport.connection, options.relay_limit)
+        self.relay = Relay(
+            self._transport.connection, options.relay_limit, self.origin, self._transport.charge_handshake
+        )
         entries = [(entry.host, entry.port) for entry in self._bootstrap]
         if options.membership is not None:
             entries = entries[:1]  # the host, which is the only node of the DHT
@@ -185,26 +187,26 @@ class PeerNode:
         return self._transport.host_of(peer_id)
 
     def subnet(self, peer_id: PeerId) -> str:
-        """Return the subnet of a peer's direct connection; empty for private addresses and all other peers."""
-        return subnet_of(self.remote_host(peer_id))
+        """Return the subnet under which a peer counts toward limits, or on a hosted network its member.
+
+        The result is "" for a peer that is not connected, or whose subnet a relay hides.
+        """
+        return self._transport.owner_of(peer_id)
 
     def origin(self, peer_id: PeerId) -> str:
-        """Return a name that all identities of one stranger share: its subnet, or "" if a relay hides that.
-
-        A peer in a private network counts by itself.
-        """
-        if not self.remote_host(peer_id):
-            return ""
-        return self.subnet(peer_id) or peer_id
+        """Return the name under which a peer takes turns: its `subnet`, or its own ID if it runs on this machine."""
+        subnet = self.subnet(peer_id)
+        return peer_id if subnet in THIS_MACHINE else subnet
 
     def is_stranger(self, peer_id: PeerId) -> bool:
-        """Return whether a peer is neither one of the `partners` nor connected directly from a private network.
+        """Return whether a peer is neither one of the `partners` nor connected directly from a local network.
 
         A hosted network has no strangers.
         """
         if self.admission is not None:
             return False
-        is_nearby = bool(self.remote_host(peer_id)) and not self.subnet(peer_id)
+        host = self.remote_host(peer_id)
+        is_nearby = bool(host) and subnet_of(host) == host
         return not is_nearby and peer_id not in self.partners
 
     def bytes_received(self, peer_id: PeerId) -> int:

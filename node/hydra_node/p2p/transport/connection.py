@@ -29,6 +29,7 @@ from hydra_node.p2p.transport import frames
 from hydra_node.p2p.transport.frames import CHUNK, FrameKind, Message, MessageHeader, MessageReceived, MessageType
 from hydra_node.p2p.transport.handshake import TlsStream
 from hydra_node.p2p.transport.tcp import HANDSHAKE_SECONDS
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +41,9 @@ MAX_HANDLERS = 256
 MAX_LARGE = 3
 """Large payloads interleaved at once. More would delay all of them and use more of the receiver's memory."""
 MAX_ERROR_TEXT = 1024
+_READ_BYTES = 128 * 1024
+"""What is parsed in one turn of the event loop. The smallest frames take about 0.3 s for each megabyte."""
+_FRAMES_PER_TURN = 64
 
 
 class Connection:
@@ -86,6 +90,7 @@ class Connection:
         self._active = Counter[str]()  # running handlers, by protocol
         self._held = 0  # bytes of the messages that are being handled or sent
         self._abort_reason = ""
+        self._has_answered_ping = False  # pings that arrive together share one answer
 
     @property
     def relay(self) -> PeerId | None:
@@ -225,31 +230,38 @@ class Connection:
     async def receive(self) -> None:
         """Dispatch what the peer sends, until the connection closes or the peer violates the protocol."""
         try:
-            while data := await self._reader.read(CHUNK):
+            while data := await self._reader.read(_READ_BYTES):
                 self.last_received = time.monotonic()
                 self.bytes_received += len(data)
-                for event in self._frames.feed(data):
+                self._has_answered_ping = False
+                for count, event in enumerate(self._frames.feed(data), 1):
                     if self._abort_reason:
                         return
                     await self._dispatch(event)
+                    must_yield = isinstance(event, MessageReceived) or count % _FRAMES_PER_TURN == 0
                     del event  # or an idle connection would keep its last payload, uncounted
-                    await asyncio.sleep(0)  # lets quick handlers finish, or a burst would exceed MAX_HANDLERS
+                    if must_yield:
+                        await asyncio.sleep(0)  # lets quick handlers finish, or a burst would exceed MAX_HANDLERS
+                if len(data) == _READ_BYTES:
+                    await asyncio.sleep(0)  # reading does not yield while data is buffered
         except FrameError as error:
-            log.warning("closing connection after a protocol violation: %s", error)
+            log_refusal(log, "closing connection after a protocol violation: %s", error)
             self.abort(error.what)
         except OSError as error:
             self.abort(repr(error))
 
     async def _dispatch(self, event: frames.Event) -> None:
         match event:
+            case frames.Control(kind=FrameKind.PING):
+                if not self._has_answered_ping:
+                    self._write(frames.encode_control(FrameKind.PONG))
+                self._has_answered_ping = True
             case MessageReceived(head=MessageHeader(type=MessageType.REQUEST | MessageType.ONE_WAY)):
                 self._start_handler(event)
             case MessageReceived():
                 response = self._responses.get(event.head.reply_to)
                 if response is not None and not response.done():
                     response.set_result(event)
-            case frames.Control(kind=FrameKind.PING):
-                self._write(frames.encode_control(FrameKind.PONG))
             case frames.Control(kind=FrameKind.RESET) if event.stream in self._handling:
                 self._handling[event.stream].cancel()
             case frames.Control(kind=FrameKind.PONG):

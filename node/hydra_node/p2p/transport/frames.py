@@ -133,6 +133,8 @@ class FrameReader:
 
     def __init__(self, limits: InboundLimits) -> None:
         self._limits = limits
+        bounds = {FrameKind.HEAD: limits.header, FrameKind.DATA: MAX_DATA}
+        self._kinds = {kind.value: (kind, bounds.get(kind, 0)) for kind in FrameKind}
         self._unparsed = bytearray()
         self._open: dict[int, MessageReceived] = {}
 
@@ -166,10 +168,9 @@ class FrameReader:
         version, code, zero, length, stream = PREFIX.unpack_from(self._unparsed)
         if version != VERSION:
             raise UnsupportedVersionError(f"unsupported frame version {version}", expected=f"version {VERSION}")
-        if zero or code not in FrameKind.__members__.values():
+        if zero or code not in self._kinds:
             raise MalformedFrameError(f"unknown frame kind {code}")
-        kind = FrameKind(code)
-        bound = {FrameKind.HEAD: self._limits.header, FrameKind.DATA: MAX_DATA}.get(kind, 0)
+        kind, bound = self._kinds[code]
         if length > bound:
             raise FrameTooLargeError(f"{kind.name} frame too large: {length} bytes", expected=f"at most {bound}")
         if kind is FrameKind.DATA and not 0 < length <= self._remaining(stream):

@@ -24,6 +24,7 @@ from hydra_node.p2p.backoff import Backoff
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
     NotAdmittedError,
+    PeerBusyError,
     PeerError,
     PeerUnreachableError,
     reason,
@@ -40,7 +41,7 @@ from hydra_node.p2p.transport.handshake import (
     server_context,
 )
 from hydra_node.p2p.transport.peerstore import PeerStore
-from hydra_node.p2p.transport.rate_limit import subnet_of, subnet_to_evict
+from hydra_node.p2p.transport.rate_limit import RateLimit, subnet_of, subnet_to_evict
 from hydra_node.p2p.transport.relay import Tunnels
 from hydra_node.system import release
 
@@ -89,13 +90,14 @@ class Transport:
         self._arrivals: weakref.WeakValueDictionary[PeerId, asyncio.Event] = weakref.WeakValueDictionary()
         self._locks: weakref.WeakValueDictionary[PeerId, asyncio.Lock] = weakref.WeakValueDictionary()
         self._backoff = Backoff()
+        self._handshake_rate = RateLimit()
         self._warned_of: set[bool] = set()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
         self.addresses: list[PeerAddress] = []
         self.on_relayed: Callable[[Connection], Coroutine[Any, Any, None]] | None = None
         self.handlers: dict[str, Handler] = {}
         self.listener = tcp.Listener(self._authenticate_client)
-        self.tunnels = Tunnels(self.connection, self._tasks, self.accept)
+        self.tunnels = Tunnels(self.connection, self._tasks, self.accept, self.charge_handshake)
 
     def share_port(self, protocol: str, authenticate: Callable[[TlsStream], Awaitable[None]]) -> None:
         """Pass the clients that choose `protocol` with ALPN to `authenticate`, so that one open port serves both.
@@ -114,6 +116,19 @@ class Transport:
         """Return a peer's IP address, or "" unless it is directly connected."""
         connection = self.connection(peer_id)
         return "" if connection is None else connection.host
+
+    def owner_of(self, peer_id: PeerId) -> str:
+        """Return the name under which a peer counts toward limits, or "" if that is unknown, as behind a relay.
+
+        Peer IDs are free. So this is the peer's member on a hosted network, and its subnet on any other.
+        """
+        connection = self.connection(peer_id)
+        return "" if connection is None else self._owner_of(connection)
+
+    def charge_handshake(self, peer_id: PeerId) -> None:
+        """Count a request that starts a TLS handshake. Raises PeerBusyError if the peer's owner sends too many."""
+        if not self._handshake_rate.allow(self.owner_of(peer_id), time.monotonic()):
+            raise PeerBusyError("too many requests for new connections", remedy="retry later")
 
     def direct_addresses(self, peer_id: PeerId) -> list[PeerAddress]:
         """Return the known addresses of a peer that involve no relay."""
@@ -191,7 +206,6 @@ class Transport:
         return self._owner(connection.host, member or b"")
 
     def _owner(self, host: str, member_pass: bytes) -> str:
-        """Return what limits go by, since peer IDs are free: the member on a hosted network, and else the subnet."""
         return subnet_of(host) if self.admission is None else member_pass[:PUBLIC_KEY_SIZE].hex()
 
     async def close(self) -> None:

@@ -4,9 +4,12 @@ import hashlib
 import secrets
 from collections.abc import Mapping
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv6Address, ip_address
 
 from cachetools import FIFOCache
+from cachetools.func import ttl_cache
+
+from hydra_node.p2p.address import local_hosts
 
 COOKIE_SIZE = 8
 COOKIE_SECONDS = 600.0
@@ -14,18 +17,43 @@ MAX_SOURCES = 4096
 REQUESTS_PER_SECOND = 100.0
 BURST = 400.0
 BYTES_PER_TOKEN = 1000
+THIS_MACHINE = ("127.0.0.1", "::1")
+"""The subnets of the peers that run on this machine. Tests and devnets run hundreds, so rates do not apply to them."""
+_LINK_PREFIX_BYTES = 8
+
+
+def subnet_of(host: str) -> str:
+    """Return the name under which an IP address counts toward any limit, or "" if the address is invalid.
+
+    One party on the internet easily has a whole /24 (IPv4) or /48 (IPv6), so such a prefix counts as one. In a local
+    network, that would let one machine use up the share of a whole classroom, so there each address counts by itself,
+    and is its own name. An address is local if it is private, or in the same IPv6 /64 as this machine: a network with
+    IPv6 gives its machines public addresses.
+    """
+    address, prefix, link = _parse(host)
+    is_on_link = bool(link) and link in _own_links()
+    return address if is_on_link else prefix or address
 
 
 @lru_cache(maxsize=8192)
-def subnet_of(host: str) -> str:
-    """Return the /24 (IPv4) or /48 (IPv6) prefix of a public address, or "" for a private or invalid one."""
+def _parse(host: str) -> tuple[str, str, bytes]:
+    """Return an address in canonical form, its prefix if it is public, and its /64 if it is a public one of IPv6."""
     try:
-        address: IPv4Address | IPv6Address = ip_address(host)
+        address = ip_address(host)
     except ValueError:
-        return ""
-    if address.is_private or address.is_loopback or address.is_link_local:
-        return ""
-    return address.packed[: 3 if address.version == 4 else 6].hex()
+        return "", "", b""
+    if isinstance(address, IPv6Address):
+        address = address.ipv4_mapped or address
+    if not address.is_global:
+        return str(address), "", b""
+    if address.version == 4:
+        return str(address), address.packed[:3].hex(), b""
+    return str(address), address.packed[:6].hex(), address.packed[:_LINK_PREFIX_BYTES]
+
+
+@ttl_cache(maxsize=1, ttl=60)  # a laptop changes networks
+def _own_links() -> set[bytes]:
+    return {link for _, _, link in map(_parse, local_hosts("::"))}
 
 
 def subnet_to_evict(counts: Mapping[str, int], newcomer: str) -> str:
@@ -61,15 +89,14 @@ class Cookies:
 
 
 class RateLimit:
-    """One token bucket per source subnet. Private and loopback addresses are exempt."""
+    """One token bucket per source subnet. `THIS_MACHINE` and the unknown subnet "" are exempt."""
 
     def __init__(self) -> None:
         self._buckets = FIFOCache[str, tuple[float, float]](MAX_SOURCES)
 
-    def allow(self, host: str, now: float) -> bool:
-        """Take a token for a request from `host`, returning False if none is left."""
-        subnet = subnet_of(host)
-        if not subnet:
+    def allow(self, subnet: str, now: float) -> bool:
+        """Take a token for a request from `subnet`, returning False if none is left."""
+        if not subnet or subnet in THIS_MACHINE:
             return True
         left, at = self._buckets.pop(subnet, (BURST, now))
         left = min(BURST, left + (now - at) * REQUESTS_PER_SECOND)

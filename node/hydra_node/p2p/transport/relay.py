@@ -38,8 +38,11 @@ WINDOW = 8
 """Maximum chunks in flight per direction."""
 MAX_TUNNELS = 256
 """The most circuits in each direction. Dialed ones count separately, so that an inbound flood cannot close them."""
+MAX_TUNNELS_PER_PEER = 4
+"""A peer needs one circuit through a relay, and a few more while it races the relay's addresses."""
 REPORT_SECONDS = 10.0
 
+FindConnection = Callable[[PeerId], Connection | None]
 Send = Callable[["Circuit", int, Buffer], Awaitable[None]]
 Circuit = tuple[PeerId, str, bytes]
 """(relay, remote peer, circuit ID)."""
@@ -65,14 +68,19 @@ def decode(message: Message) -> RelayHeader:
 class Relay:
     """Server for `relay/1`. `rate` is the total limit in bytes per second; 0 disables relaying.
 
+    Peers of one `origin` share a turn. `charge` is called with the sender of each new circuit, and may refuse it.
+
     Attributes:
         uploads: The limit on all that the node uploads, of which relaying is a part.
     """
 
-    def __init__(self, connection: Callable[[PeerId], Connection | None], rate: float) -> None:
+    def __init__(
+        self, connection: FindConnection, rate: float, origin: Callable[[PeerId], str], charge: Callable[[PeerId], None]
+    ) -> None:
+        self._charge = charge
         self._connection = connection
         self.enabled = rate > 0
-        self._scheduler = UploadScheduler(rate or None)
+        self._scheduler = UploadScheduler(rate or None, origin)
         self.uploads = UploadScheduler()
         self.bytes_relayed = 0
 
@@ -91,6 +99,8 @@ class Relay:
         routing = decode(message)
         if not self.enabled:
             raise NotRelayedError("relaying is disabled on this peer", remedy="choose another relay")
+        if routing.number == 0:
+            self._charge(sender)
         await self._scheduler.acquire(sender, len(message.payload))
         await self.uploads.acquire(sender, len(message.payload))
         connection = self._connection(PeerId(routing.peer))
@@ -164,14 +174,17 @@ class Tunnels:
     """All relayed connections that terminate at this node.
 
     `connection` returns the open connection to a relay, if any. `accept(socket, relay)` receives each inbound circuit.
+    `charge` is called with the relay of each inbound circuit before that, and may refuse it.
     """
 
     def __init__(
         self,
-        connection: Callable[[PeerId], Connection | None],
+        connection: FindConnection,
         tasks: TaskOwner,
         accept: Callable[[socket.socket, PeerId], Coroutine[Any, Any, None]],
+        charge: Callable[[PeerId], None],
     ) -> None:
+        self._charge = charge
         self._connection = connection
         self._tasks = tasks
         self._accept = accept
@@ -199,6 +212,7 @@ class Tunnels:
         if routing.number == 0:
             if end is not None:
                 raise MalformedFrameError("relay circuit is already open")
+            self._charge(relay)
             # Accept in the background: TLS needs chunks that are sent only after this one is acknowledged.
             self._tasks.start(self._accept(self._begin(circuit, self._accepted), relay))
         elif end is None:
@@ -222,7 +236,11 @@ class Tunnels:
 
     def _begin(self, circuit: Circuit, pool: list[Circuit]) -> socket.socket:
         """Start an endpoint and return the socket for its TLS side."""
-        if len(pool) >= MAX_TUNNELS:
+        same_peer = [each for each in pool if each[:2] == circuit[:2]]
+        if len(same_peer) >= MAX_TUNNELS_PER_PEER:  # or one peer could displace the circuits of all others
+            pool.remove(same_peer[0])
+            self._running[same_peer[0]].cancel()
+        elif len(pool) >= MAX_TUNNELS:
             # A relay hides who is calling. If newcomers were refused, one stranger could keep every place for good.
             self._running[pool.pop(0)].cancel()
         near, far = socket.socketpair()

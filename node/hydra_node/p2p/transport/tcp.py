@@ -5,6 +5,7 @@ import contextlib
 import logging
 import socket
 import sys
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
@@ -13,7 +14,8 @@ from typing import Any
 from hydra_node.p2p.address import Endpoint, is_dualstack, unmap_ipv4
 from hydra_node.p2p.errors import PeerError, PortUnavailableError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.p2p.transport.rate_limit import subnet_of
+from hydra_node.p2p.transport.rate_limit import RateLimit, subnet_of
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -76,12 +78,14 @@ class Listener:
     """Accepts connections and passes each to `authenticate`, which keeps the socket or closes it.
 
     Authentication is canceled after HANDSHAKE_SECONDS. Beyond MAX_PENDING unauthenticated connections, the subnet with
-    the most loses its oldest, so a flood evicts only itself.
+    the most loses its oldest, so a flood evicts only itself. A TLS handshake costs this node far more than the client,
+    so a subnet that connects too often is turned away before that.
     """
 
     def __init__(self, authenticate: Callable[[socket.socket], Coroutine[Any, Any, None]]) -> None:
         self._authenticate = authenticate
         self._tasks = TaskOwner()
+        self._rate = RateLimit()
         self._pending: dict[asyncio.Timeout, str] = {}  # the deadline and subnet of each client, oldest first
 
     def open(self, host: str, port: int) -> int:
@@ -126,7 +130,13 @@ class Listener:
             try:
                 client, address = await asyncio.get_running_loop().sock_accept(listener)
             except OSError as error:  # for example, file descriptors have run out
-                log.warning("cannot accept connection: %s", error)
+                log_refusal(log, "cannot accept connection: %s", error)
                 await asyncio.sleep(ACCEPT_RETRY_SECONDS)
+                continue
+            host = unmap_ipv4(address[0])
+            if self._rate.allow(subnet_of(host), time.monotonic()):
+                self._tasks.start(self.admit(partial(self._authenticate, client), host))
             else:
-                self._tasks.start(self.admit(partial(self._authenticate, client), unmap_ipv4(address[0])))
+                client.close()
+                log_refusal(log, "refused connections from %s, which come too often", host)
+            await asyncio.sleep(0)  # sock_accept does not yield while connections are queued

@@ -9,6 +9,7 @@ from hydra_node.p2p.dht.messages import Contact, Response, decode, encode, node_
 from hydra_node.p2p.dht.rpc import MAX_IN_BUCKET, MAX_IN_TABLE, RoutingTable
 from hydra_node.p2p.errors import InvalidDatagramError
 from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.transport import rate_limit
 from hydra_node.p2p.transport.rate_limit import (
     BURST,
     COOKIE_SECONDS,
@@ -41,18 +42,44 @@ def test_cookie_is_bound_to_address_and_expires() -> None:
 
 def test_rate_limit_is_per_subnet() -> None:
     limit = RateLimit()
-    assert sum(limit.allow(f"8.8.8.{n % 256}", 0.0) for n in range(2 * int(BURST))) == BURST
-    assert limit.allow("8.8.9.1", 0.0)
-    assert sum(limit.allow("8.8.8.8", 1.0) for _ in range(int(BURST))) == REQUESTS_PER_SECOND
+    assert sum(limit.allow(subnet_of(f"8.8.8.{n % 256}"), 0.0) for n in range(2 * int(BURST))) == BURST
+    assert limit.allow(subnet_of("8.8.9.1"), 0.0)
+    assert sum(limit.allow(subnet_of("8.8.8.8"), 1.0) for _ in range(int(BURST))) == REQUESTS_PER_SECOND
     assert all(limit.allow("127.0.0.1", 0.0) for _ in range(2 * int(BURST)))
+
+
+def test_a_machine_in_the_local_network_uses_up_only_its_own_rate() -> None:
+    limit = RateLimit()
+    assert sum(limit.allow(subnet_of("192.168.1.66"), 0.0) for _ in range(2 * int(BURST))) == BURST
+    assert limit.allow(subnet_of("192.168.1.67"), 0.0)
 
 
 @pytest.mark.parametrize(
     ("host", "network"),
-    [("8.8.8.8", "080808"), ("2001:4860:4860::1", "200148604860"), ("10.0.0.1", ""), ("::1", ""), ("no host", "")],
+    [
+        ("8.8.8.8", "080808"),
+        ("::ffff:8.8.8.8", "080808"),
+        ("2001:4860:4860::1", "200148604860"),
+        *((local, local) for local in ("10.0.0.1", "100.64.0.1", "169.254.0.1", "fd00::1", "::1")),
+        ("::ffff:10.0.0.1", "10.0.0.1"),
+        ("no host", ""),
+    ],
 )
 def test_subnets(host: str, network: str) -> None:
     assert subnet_of(host) == network
+
+
+def test_public_ipv6_addresses_count_apart_only_on_this_machines_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rate_limit, "local_hosts", lambda _: ["192.168.1.2", "2a02:8100:1:2::10"])
+    monkeypatch.setattr(rate_limit, "_own_links", rate_limit._own_links.__wrapped__)
+    assert subnet_of("2a02:8100:1:2::11") != subnet_of("2a02:8100:1:2::12")
+    assert subnet_of("2a02:8100:1:3::11") == subnet_of("2a02:8100:1:4::12")
+
+
+def test_a_machine_in_the_local_network_cannot_fill_the_routing_table() -> None:
+    ours = table()
+    assert sum(ours.add(Contact(os.urandom(20), "192.168.1.66", port)) for port in range(1, 200)) <= MAX_IN_TABLE
+    assert ours.add(Contact(os.urandom(20), "192.168.1.67", 1))
 
 
 def test_routing_table_limits_nodes_per_subnet() -> None:
