@@ -22,6 +22,7 @@ from hydra_node.allreduce.replication.catch_up import CatchUp
 from hydra_node.allreduce.replication.formation import Formation
 from hydra_node.allreduce.replication.heartbeats import Heartbeats
 from hydra_node.allreduce.replication.replica import Replica
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -213,7 +214,7 @@ class Member:
 
     def _ignore_peer(self, peer: str) -> None:
         """Drop all further messages from `peer` and treat it as down."""
-        log.warning("ignoring peer %s after an invalid message", peer)
+        log_refusal(log, "ignoring peer %s after an invalid message", peer)
         self.ignored.add(peer)
         self._peer_down(peer)
 

@@ -34,6 +34,7 @@ from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, sum
 from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece, unmeasured
 from hydra_node.allreduce.tensor.vectors import Vector
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -195,7 +196,7 @@ class Slot:
     def _distrust(self, sender: str, reason: str) -> None:
         """Ignore a proposer for the rest of this slot, so that the next member in line takes over."""
         if sender not in self.faulty_proposers:
-            log.warning("invalid proposal for step %d from %s: %s", self.log.step, sender, reason)
+            log_refusal(log, "invalid proposal for step %d from %s: %s", self.log.step, sender, reason)
             self.faulty_proposers.add(sender)
 
     def _on_part(self, sender: str, part: msg.Part) -> None:

@@ -1,6 +1,6 @@
 """State shared by the state machines of one member."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from hydra_node.allreduce.core.contribution_buffer import ContributionBuffer
@@ -92,7 +92,7 @@ class Context:
         """Return `peers` without this one."""
         return tuple(peer for peer in peers if peer != self.me)
 
-    def log_from_proof(self, proof: Sequence[Entry]) -> Log:
+    def log_from_proof(self, proof: Iterable[Entry]) -> Log:
         """Return the log that `proof` leads to; raise InvalidRecordError or InvalidCommitProofError."""
         return Log.from_proof(self.swarm, self.keys, self.options.history_bytes, proof, self.policy)
 

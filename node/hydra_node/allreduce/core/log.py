@@ -3,7 +3,7 @@
 import itertools
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable
 
 import msgspec
 
@@ -150,11 +150,19 @@ class Log:
             previous_digest=self.head,
         )
 
+    def check_committed(self, entry: Entry) -> None:
+        """Check all of the next entry but its result; raise InvalidRecordError or InvalidCommitProofError."""
+        self.check_follows(entry.record)
+        self._check_proof(entry)
+
     def append(self, entry: Entry) -> None:
         """Validate and append an entry; raise InvalidRecordError or InvalidCommitProofError."""
+        self.check_committed(entry)
+        self.append_committed(entry)
+
+    def append_committed(self, entry: Entry) -> None:
+        """Append an entry that has passed `check_committed`; raise InvalidRecordError if its result is false."""
         record = entry.record
-        self.check_follows(record)
-        self._check_proof(entry)
         if isinstance(record, StepRecord):
             result = from_bytes(entry.result) if len(entry.result) == 4 * record.size else None
             if result is None or vector_digest(result) != record.result_digest:
@@ -211,14 +219,19 @@ class Log:
         swarm: bytes,
         keys: SigningKeys,
         history_bytes: int,
-        proof: Sequence[Entry],
+        proof: Iterable[Entry],
         policy: MembershipPolicy,
     ) -> "Log":
         """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCommitProofError."""
-        if not proof:
+        entries = iter(proof)
+        latest = first = next(entries, None)
+        if latest is None:
             raise InvalidRecordError("snapshot proof is empty")
-        log = cls(swarm, keys, history_bytes, proof[0], policy)
-        for entry in proof[1:]:
+        log = cls(swarm, keys, history_bytes, latest, policy)
+        for entry in entries:
+            if isinstance(latest.record, StepRecord):
+                raise InvalidRecordError(f"snapshot proof contains step {latest.record.step} before its last entry")
+            latest = entry
             record = entry.record
             if record.swarm != swarm or record.view != log.view.number or record.height < log.height:
                 raise InvalidRecordError(f"snapshot proof is out of sequence at height {record.height}")
@@ -228,21 +241,19 @@ class Log:
                 log._check_next(record.next)
                 log.view = record.next
                 log.lineage.append(entry)
-            elif entry is not proof[-1]:
-                raise InvalidRecordError(f"snapshot proof contains step {record.step} before its last entry")
             else:
                 # The head must determine the view, or a member could vote after it again as another incarnation.
                 log._check_members(record)
                 log.size = record.size
             log.height = record.height + 1
             log.head = records.digest(record)
-        last = proof[-1].record
-        if len(proof) > 1 and isinstance(last, ViewRecord) and not last.takes_over:
+        last = latest.record
+        if latest is not first and isinstance(last, ViewRecord) and not last.takes_over:
             raise InvalidRecordError("snapshot proof must end with a step or a takeover")
         log.step = last.step + 1 if isinstance(last, StepRecord) else last.step
         log._retained.clear()
-        log._retain(proof[-1])
-        log._commit_points = {log.step: CommitPoint(log.height, log.head, proof[-1])}
+        log._retain(latest)
+        log._commit_points = {log.step: CommitPoint(log.height, log.head, latest)}
         return log
 
     def _retain(self, entry: Entry) -> None:

@@ -5,8 +5,10 @@ carries buffers that are sent in sequence without copying.
 """
 
 import io
+import itertools
+import math
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, Self, TypeVar
 
 import msgspec
@@ -330,7 +332,7 @@ VectorMessage = Shard | Part | Value
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(Message | LongBody)
-_entries = msgspec.msgpack.Decoder(list[tuple[Entry, Count]])
+_entry = msgspec.msgpack.Decoder(tuple[Entry, Count])
 _LENGTH = struct.Struct(">Q")
 
 
@@ -399,14 +401,30 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
 
 
 def pack_entries(entries: Sequence[Entry]) -> Buffers:
-    """Serialize entries for `Committed` or `StateOffer`: records and commit proofs, then the packed results."""
-    results = [_pack_result(entry) for entry in entries]
-    bare = [(Entry(each.record, each.commit_proof), len(result)) for each, result in zip(entries, results, strict=True)]
-    head = _encoder.encode(bare)
-    # Align the results, which the receiver uses in place.
-    padding = b"\0" * (-len(head) % _LENGTH.size)
-    first = memoryview(_LENGTH.pack(len(head)) + head + padding)
-    return (first, *(result for result in results if len(result)))
+    """Serialize entries for `Committed` or `StateOffer`.
+
+    Their number comes first. Each then has a length, a head with its record and commit proof, and its packed result.
+    Heads are encoded one by one, so that a receiver can stop at the first that is invalid.
+    """
+    buffers = [memoryview(_LENGTH.pack(len(entries)))]
+    for entry in entries:
+        result = _pack_result(entry)
+        head = _encoder.encode((Entry(entry.record, entry.commit_proof), len(result)))
+        # Align the results, which the receiver uses in place.
+        buffers += [memoryview(_LENGTH.pack(len(head)) + head + _padding(len(head))), result]
+        buffers.append(memoryview(_padding(len(result))))
+    return tuple(buffer for buffer in buffers if len(buffer))
+
+
+def _padding(size: int) -> bytes:
+    return bytes(-size % _LENGTH.size)
+
+
+def first_batch(entries: Sequence[Entry]) -> Sequence[Entry]:
+    """Return as many of the first entries as one `Committed` may hold, which is at least one."""
+    heads = (_encoder.encode((Entry(each.record, each.commit_proof), 2**62)) for each in entries)
+    fitting = itertools.takewhile(lambda size: size <= MAX_LONG_BODY, itertools.accumulate(map(len, heads)))
+    return entries[: max(1, len(list(fitting)))]
 
 
 def _pack_result(entry: Entry) -> memoryview:
@@ -416,18 +434,19 @@ def _pack_result(entry: Entry) -> memoryview:
     return pack(vectors.from_bytes(entry.result), record.size, CODECS[record.codec])
 
 
-def _unpack_result(record: Record, packed: memoryview) -> memoryview:
-    """Return a result as float32 bytes, in place if it was sent as such; raise MalformedMessageError."""
-    if not isinstance(record, StepRecord) or not packed:
-        return packed
+def unpack_result(entry: Entry) -> Entry:
+    """Return an entry with its packed result as float32, in place if it was sent so; raise MalformedMessageError."""
+    record = entry.record
+    if not isinstance(record, StepRecord) or not entry.result:
+        return entry
     if record.codec not in CODECS:
         raise MalformedMessageError(f"unknown codec {record.codec[:32]!r} in a committed entry")
-    return vectors.raw(VectorFormat(record.size, CODECS[record.codec]).unpack(packed))
+    return replace(entry, result=vectors.raw(VectorFormat(record.size, CODECS[record.codec]).unpack(entry.result)))
 
 
 def unpack_entries(payload: Buffers) -> list[Entry]:
-    """Decode the output of `pack_entries`, or raise MalformedMessageError."""
-    return unpack_state(payload)[0]
+    """Decode the output of `pack_entries` for one batch, or raise MalformedMessageError."""
+    return [unpack_result(entry) for entry, _ in read_entries(payload, MAX_LONG_BODY)]
 
 
 def pack_state(proof: Sequence[Entry], *state: Buffer) -> Buffers:
@@ -437,20 +456,42 @@ def pack_state(proof: Sequence[Entry], *state: Buffer) -> Buffers:
 
 def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
     """Return the entries and the trailing state bytes as views, or raise MalformedMessageError."""
-    data = payload[0] if len(payload) == 1 else memoryview(b"".join(payload))
-    head = int.from_bytes(data[: _LENGTH.size])
-    try:
-        headers = _entries.decode(data[_LENGTH.size : _LENGTH.size + head])
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise MalformedMessageError(f"cannot decode committed entries: {error}") from error
-    entries = []
-    at = _LENGTH.size + head + -head % _LENGTH.size
-    for entry, length in headers:
-        entries.append(Entry(entry.record, entry.commit_proof, _unpack_result(entry.record, data[at : at + length])))
-        at += length
-    if at > len(data):
-        raise MalformedMessageError(f"committed entries need {at} bytes, but the payload has {len(data)}")
-    return entries, data[at:]
+    data = _joined(payload)
+    found = list(read_entries((data,)))
+    end = found[-1][1] if found else _LENGTH.size
+    return [unpack_result(entry) for entry, _ in found], data[end:]
+
+
+def read_entries(payload: Buffers, max_head_bytes: float = math.inf) -> Iterator[tuple[Entry, int]]:
+    """Decode the output of `pack_entries` lazily.
+
+    Yields:
+        Each entry, whose result is still packed, and the offset in the payload at which the entry ends.
+
+    Raises:
+        MalformedMessageError: The payload is malformed, or the heads together exceed `max_head_bytes`.
+    """
+    data = _joined(payload)
+    end = _LENGTH.size
+    for _ in range(int.from_bytes(data[:end])):
+        head_start = end + _LENGTH.size
+        head_size = int.from_bytes(data[end:head_start])
+        if head_size > min(max_head_bytes, MAX_LONG_BODY):
+            raise MalformedMessageError("the records of committed entries are too large")
+        max_head_bytes -= head_size
+        try:
+            entry, result_size = _entry.decode(data[head_start : head_start + head_size])
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise MalformedMessageError(f"cannot decode committed entries: {error}") from error
+        start = head_start + head_size + len(_padding(head_size))
+        end = start + result_size + len(_padding(result_size))
+        if end > len(data):
+            raise MalformedMessageError(f"committed entries need {end} bytes, but the payload has {len(data)}")
+        yield replace(entry, result=data[start : start + result_size]), end
+
+
+def _joined(payload: Buffers) -> memoryview:
+    return payload[0] if len(payload) == 1 else memoryview(b"".join(payload))
 
 
 # short names for peers

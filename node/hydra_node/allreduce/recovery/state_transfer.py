@@ -12,6 +12,7 @@ that `_select_log` declines returns to `_Idle`.
 """
 
 import hashlib
+import itertools
 import logging
 import math
 from collections.abc import Iterable
@@ -94,10 +95,11 @@ class Donor:
         if entries is None or (entries and is_newcomer and is_member and self._is_snapshot_smaller(log, entries[0])):
             self._context.send((peer,), msg.Behind(height=log.height))
             return
+        batch = msg.first_batch(entries)
         if follower is not None and follower.snapshot is None:
             follower.needed_from = height
-            follower.next_height = height + len(entries)
-        self._context.send((peer,), msg.Committed(height=log.height, payload=msg.pack_entries(entries)))
+            follower.next_height = height + len(batch)
+        self._context.send((peer,), msg.Committed(height=log.height, payload=msg.pack_entries(batch)))
 
     def _is_snapshot_smaller(self, log: Log, first: Entry) -> bool:
         """Return whether the results from the entry `first` onward take clearly longer to send than the state."""
@@ -386,7 +388,11 @@ class StateTransfer:
         try:
             # The proof shows only the position in the log. The bytes remain the donor's word until `check` finds their
             # digest in a committed step.
-            offered = self._context.log_from_proof(msg.unpack_entries(offer.payload))
+            proof = (Entry(each.record, each.commit_proof) for each, _ in msg.read_entries(offer.payload))
+            genesis = list(itertools.islice(proof, 1))
+            offered = self._context.log_from_proof(genesis)
+            if offered.genesis == local_log.genesis:  # the donor alone can sign any length of another log
+                offered = self._context.log_from_proof(itertools.chain(genesis, proof))
             state = np.empty(offer.size, np.uint8).data
         except MemoryError:
             # Probably this machine's fault. But only the donor vouches for the size, so another one is tried.

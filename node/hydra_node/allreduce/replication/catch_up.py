@@ -9,6 +9,7 @@ from hydra_node.allreduce.errors import CollectiveError, InvalidCommitProofError
 from hydra_node.allreduce.recovery.learner import Learner
 from hydra_node.allreduce.replication.replica import Replica
 from hydra_node.p2p.transport.frames import Buffer
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -67,15 +68,17 @@ class CatchUp:
 
     def _append_entries(self, sender: str, message: msg.Committed, local_log: Log, now: float) -> None:
         before = local_log.height
-        for entry in msg.unpack_entries(message.payload):
-            if entry.result:
+        for packed, _ in msg.read_entries(message.payload, msg.MAX_LONG_BODY):
+            if packed.result:
                 self.learner.on_received(sender, now)
-            if entry.record.height != local_log.height:
+            if packed.record.height != local_log.height:
                 continue
             try:
-                local_log.append(entry)
+                local_log.check_committed(packed)  # first, or the sender would choose how much there is to unpack
+                entry = msg.unpack_result(packed)
+                local_log.append_committed(entry)
             except (InvalidRecordError, InvalidCommitProofError) as error:
-                log.warning("rejected a log entry from %s: %s", sender, error)
+                log_refusal(log, "rejected a log entry from %s: %s", sender, error)
                 self.learner.distrust(sender)
                 return
             self._replica.advance(local_log, entry, now)

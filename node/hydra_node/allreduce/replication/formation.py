@@ -11,6 +11,7 @@ from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordEr
 from hydra_node.allreduce.membership.bootstrap import Bootstrap
 from hydra_node.allreduce.membership.quorum_recovery import QuorumRecovery
 from hydra_node.allreduce.replication.replica import Replica
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +87,7 @@ class Formation:
         try:
             new_log = self._context.log_from_proof([entry])
         except (InvalidRecordError, InvalidCommitProofError) as error:
-            log.warning("rejected a peer's genesis entry: %s", error)
+            log_refusal(log, "rejected a peer's genesis entry: %s", error)
             return False
         if isinstance(entry.record, ViewRecord) and self.bootstrap.has_abandoned(entry.record):
             # It must not vote twice, or in two swarms, so it joins as a new incarnation.

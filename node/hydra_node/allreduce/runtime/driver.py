@@ -437,6 +437,11 @@ class Collective:
                 self._loop.call_soon_threadsafe(self._feed, ev.ReceivingEntries(peer, payload.size))
             message = msgspec.structs.replace(message, payload=(payload.read(),))
         self._loop.call_soon_threadsafe(self._feed, ev.Received(peer, message))
+        if payload.size < MAX_INLINE_BYTES:
+            # This thread reads small messages faster than the loop handles them, and the loop's queue has no limit.
+            handled = threading.Event()
+            self._loop.call_soon_threadsafe(handled.set)
+            handled.wait(self._options.failure_timeout)
 
     async def _reduce_shard(self, work: ev.Sum) -> None:
         values = self._results.take(work.position, work.length)
