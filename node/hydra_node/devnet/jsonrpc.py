@@ -7,6 +7,7 @@ annotation carries its decoder, a function that raises ValueError, or is a class
 import asyncio
 import inspect
 import logging
+import traceback
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -17,6 +18,8 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 from eth_typing import Address as AddressBytes
+
+from hydra_node.system.logs import log_refusal
 
 MAX_BODY_BYTES = 512 << 10
 MAX_DATA_BYTES = 128 << 10
@@ -118,8 +121,13 @@ class RefusalError(Exception):
 
 class _Request(msgspec.Struct):
     method: str
-    params: list[Any] | None = None
-    id: Any = None
+    params: msgspec.Raw = msgspec.Raw(b"null")
+    id: int | Annotated[str, msgspec.Meta(max_length=128)] | None = None
+
+
+_Scalar = str | int | bool | None
+_Params = list[_Scalar | dict[str, _Scalar | list[str]]] | None
+"""The deepest parameters of any method. Other shapes are refused at their first byte, before they become objects."""
 
 
 def application(methods: Mapping[str, Callable[..., Any]]) -> web.Application:
@@ -141,7 +149,7 @@ async def respond(methods: Mapping[str, Callable[..., Any]], body: bytes) -> byt
         response["id"] = request.id
         if request.method not in methods:
             raise RefusalError(f"the method {request.method[:80]} does not exist/is not available", METHOD_NOT_FOUND)
-        response["result"] = await _call(methods[request.method], request.params or [])
+        response["result"] = await _call(methods[request.method], request.params)
     except RefusalError as error:
         response["error"] = {"code": error.code, "message": str(error), "data": error.data}
     return msgspec.json.encode(response)
@@ -153,15 +161,16 @@ def _parse(body: bytes) -> _Request:
     except msgspec.ValidationError as error:
         raise RefusalError(f"invalid request: {error}", INVALID_REQUEST) from error
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        log_refusal(log, "refused a request that is not JSON: %s", error)
         raise RefusalError(f"parse error: {error}", PARSE_ERROR) from error
 
 
-def _arguments(method: Callable[..., Any], params: list[Any]) -> tuple[Any, ...]:
+def _arguments(method: Callable[..., Any], params: msgspec.Raw) -> tuple[Any, ...]:
     """Decode a request's parameters by the method's annotations. Raises RefusalError."""
     signature = inspect.signature(method)
     try:
-        bound = signature.bind(*params)
-    except TypeError as error:
+        bound = signature.bind(*msgspec.json.decode(params, type=_Params) or ())
+    except (TypeError, ValueError) as error:
         raise RefusalError(f"invalid params: {error}", INVALID_PARAMS) from error
     for name, value in bound.arguments.items():
         try:
@@ -180,7 +189,7 @@ def _decode(value: object, kind: Any) -> Any:
     return msgspec.convert(value, kind)
 
 
-async def _call(method: Callable[..., Any], params: list[Any]) -> Any:
+async def _call(method: Callable[..., Any], params: msgspec.Raw) -> Any:
     arguments = _arguments(method, params)
     try:
         if inspect.iscoroutinefunction(method):
@@ -189,7 +198,7 @@ async def _call(method: Callable[..., Any], params: list[Any]) -> Any:
     except RefusalError:
         raise
     except Exception as error:
-        log.exception("a request failed")
+        log_refusal(log, "a request failed: %s", traceback.format_exc(limit=-1))
         raise RefusalError(f"internal error: {type(error).__name__}: {error}", INTERNAL_ERROR) from error
 
 

@@ -17,12 +17,13 @@ from hydra_node.chain.rpc import greeting
 from hydra_node.chain.rpc.channel import MAX_IDLE_SECONDS
 from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, Refusal
 from hydra_node.devnet import jsonrpc
-from hydra_node.hosting.member_api import REQUEST_SECONDS, MemberBudget, Methods
+from hydra_node.hosting.member_api import BYTES_PER_SECOND, REQUEST_SECONDS, MemberBudget, Methods
 from hydra_node.p2p.errors import HandshakeFailedError, NotAdmittedError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.handshake import TlsStream
 from hydra_node.system import release
+from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
 
@@ -70,11 +71,13 @@ class ChainEndpoint:
         try:
             hello = msgspec.json.decode(await _read(stream, greeting.MAX_GREETING_BYTES), type=Greeting)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, EOFError) as error:
+            log_refusal(log, "refused a malformed greeting from %s", stream.host)
             raise HandshakeFailedError("the greeting is malformed") from error
         key = Identity.from_seed(hello.secret).public_key
         refusal = self._admit(key, hello.application)
         _write(stream, msgspec.json.encode(GreetingReply(release.current(), refusal)))
         if refusal is not None:
+            log_refusal(log, "refused a caller from %s: %s", stream.host, refusal)
             stream.writer.close()
             await stream.writer.wait_closed()
             raise NotAdmittedError(refusal)
@@ -108,6 +111,7 @@ class ChainEndpoint:
                     response = await jsonrpc.respond(caller.methods, request)
                 else:
                     response = await self._respond_in_turn(caller, caller.budget, request)
+                    caller.budget.seconds.charge(len(response) / BYTES_PER_SECOND, time.monotonic())
                 _write(stream, response)
                 async with asyncio.timeout(SEND_SECONDS):
                     await stream.writer.drain()
@@ -117,7 +121,7 @@ class ChainEndpoint:
     async def _respond_in_turn(self, caller: Caller, budget: MemberBudget, request: bytes) -> bytes:
         """Answer one request of a member at a time, within its budget, so that a flood delays mainly itself."""
         async with caller.turn:
-            budget.seconds.charge(REQUEST_SECONDS, time.monotonic())
+            budget.seconds.charge(REQUEST_SECONDS + len(request) / BYTES_PER_SECOND, time.monotonic())
             if delay := budget.seconds.delay(time.monotonic()):
                 await asyncio.sleep(delay)
             async with self._member_requests:
@@ -133,6 +137,7 @@ async def _read(stream: TlsStream, max_bytes: int) -> bytes:
     """Receive one message. Raises EOFError, also if it is too long, or OSError."""
     length = int.from_bytes(await stream.reader.readexactly(greeting.LENGTH_SIZE))
     if length > max_bytes:
+        log_refusal(log, "refused a message from %s that exceeds %d bytes", stream.host, max_bytes)
         raise EOFError(f"a message has {length} bytes")
     return await stream.reader.readexactly(length)
 

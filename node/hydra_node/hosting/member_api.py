@@ -14,6 +14,7 @@ import msgspec
 from eth.abc import SignedTransactionAPI
 from eth_utils.abi import function_abi_to_4byte_selector
 from eth_utils.address import to_canonical_address, to_checksum_address
+from rlp.codec import DecodingError, consume_length_prefix  # type: ignore[import-untyped]  # it ships no types
 
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.abi.codec import encode_call
@@ -35,6 +36,8 @@ GAS_PER_SECOND = 1_000_000
 """About what py-evm executes."""
 REQUEST_SECONDS = 0.001
 """About what a request takes besides its method."""
+BYTES_PER_SECOND = 10_000_000
+"""About the rate at which the worst request is decoded, and the worst response is encoded."""
 STORED_BYTES = 10_000
 """About what a transaction adds to the chain's database besides its own bytes."""
 FORWARDED = (
@@ -46,6 +49,8 @@ FORWARDED = (
 _SIMPLE_TRANSACTION_TYPES = (None, 1, 2)  # type 4 would give an account code
 _SELECTOR_AND_FIRST_WORD = 36
 _MAX_PRECOMPILE = 0xFFFF
+_MAX_TRANSACTION_FIELDS = 14
+_FIRST_RLP_BYTE = b"\x80"  # a smaller first byte is the type of a transaction
 _OPENINGS = tuple(
     function_abi_to_4byte_selector(artifacts.load(contract).function(function))
     for contract, function in (("TrainingRegistry", "openTraining"), ("SubmissionRegistry", "openCampaign"))
@@ -149,8 +154,7 @@ class MemberApi:
                 raise _forbidden("takes jobs and campaigns only from members whom its host allows: ask the host")
 
     def _send(self, raw: Data) -> str:
-        if len(raw) > 2 * MAX_CALL_BYTES:  # decoding a long access list takes seconds
-            raise RefusalError(f"oversized data: a transaction may have at most {2 * MAX_CALL_BYTES} bytes")
+        check_flat(raw)
         transaction = decode_transaction(raw)
         if transaction.type_id not in _SIMPLE_TRANSACTION_TYPES:
             raise _forbidden("accepts only transactions of types 0, 1 and 2")
@@ -182,6 +186,26 @@ class MemberApi:
         if not 0 <= query.last - query.first < CHUNK_BLOCKS:
             raise RefusalError(f"invalid params: a filter must span 1 to {CHUNK_BLOCKS} blocks", INVALID_PARAMS)
         return self._unrestricted["eth_getLogs"](query)
+
+
+def check_flat(raw: bytes) -> None:
+    """Raise RefusalError unless an encoded transaction is a short list whose own lists are empty.
+
+    Decoding RLP takes seconds for each megabyte of small or nested items. Only an access list can hold those, and no
+    client of Hydra sends one. This function reads nothing but the lengths of the fields.
+    """
+    try:
+        _, _, _, position = consume_length_prefix(raw, 1 if raw < _FIRST_RLP_BYTE else 0)
+        for _ in range(_MAX_TRANSACTION_FIELDS):
+            _, kind, length, start = consume_length_prefix(raw, position)
+            if kind is list and length:
+                break
+            position = start + length
+            if position >= len(raw):
+                return
+    except (DecodingError, IndexError) as error:
+        raise RefusalError(f"invalid transaction: {error}") from error
+    raise _forbidden("accepts no transaction with an access list or with unknown fields")
 
 
 def check_call(deployment: Deployment, recipient: bytes, data: bytes) -> None:

@@ -25,10 +25,12 @@ from hydra_node.chain.rpc import greeting
 from hydra_node.chain.rpc.errors import NoResponseError
 from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, NotAMemberError
 from hydra_node.chain.rpc.hosted import HostAccess, split_address
-from hydra_node.chain.rpc.transport import IDLE_CONNECTIONS, MAX_RESPONSE_BYTES, MIN_BYTES_PER_SECOND, RpcEndpoint
+from hydra_node.chain.rpc.transport import IDLE_CONNECTIONS, MIN_BYTES_PER_SECOND, RpcEndpoint
 
 MAX_IDLE_SECONDS = 30.0
 """An older connection is not used again, since a router may have forgotten it without telling either side."""
+MAX_RESPONSE_BYTES = 4 * 2**20
+"""Several times the largest response of an honest host. Anybody can be a host, by sending a link."""
 _READ_BYTES = 2**16
 
 
@@ -67,6 +69,8 @@ def with_first(addresses: Sequence[str], first: str) -> tuple[str, ...]:
 
 class HostEndpoint(RpcEndpoint):
     """The chain of a hosted network. Its requests also raise NotAMemberError."""
+
+    max_json_values = 40_000  # a host answers with at most 1,500 logs of about 16 values, or with one block's
 
     def __init__(self, access: HostAccess) -> None:
         super().__init__(f"the host {access.addresses[0]}")

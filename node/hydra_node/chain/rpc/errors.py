@@ -6,6 +6,7 @@ from typing import Any
 from hydra_node.errors import HydraError
 
 REVERTED = 3
+_MAX_MESSAGE = 2**16
 INSUFFICIENT_FUNDS = ("insufficient funds", "insufficient balance", "enough funds", "enough balance", "outoffunds")
 # The ways in which a transaction can fail are few and fixed by the protocol, unlike those of an endpoint.
 _VERDICTS = (
@@ -46,7 +47,7 @@ class RpcError(HydraError):
         fields = error if isinstance(error, dict) else {"message": error}
         self.method = method
         self.code = fields.get("code")
-        self.message = str(fields.get("message", ""))
+        self.message = str(fields.get("message", ""))[:_MAX_MESSAGE]
         self.data = fields.get("data")
         super().__init__(f"the node rejected {method}: {' '.join(self.message.split())[:300]}")
 

@@ -10,7 +10,8 @@ from typing import Annotated, Any, NotRequired, TypedDict
 import msgspec
 
 _Quantity = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{1,64}\Z")]
-_Data = Annotated[str, msgspec.Meta(pattern=r"\A0x(?:[0-9a-fA-F]{2})*+\Z")]
+# Whole words come first, which is several times faster. No other thread runs while a pattern is matched.
+_Data = Annotated[str, msgspec.Meta(pattern=r"\A0x(?:[0-9a-fA-F]{64})*+(?:[0-9a-fA-F]{2})*+\Z")]
 _Hash = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{64}\Z")]
 _Address = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
 

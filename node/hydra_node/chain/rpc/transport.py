@@ -26,7 +26,9 @@ from hydra_node.chain.rpc.errors import NoResponseError, RpcError
 from hydra_node.chain.rpc.schema import parse_result
 from hydra_node.errors import HydraError
 
-MAX_RESPONSE_BYTES = 64 * 2**20
+MAX_RESPONSE_BYTES = 16 * 2**20
+MAX_JSON_VALUES = 200_000
+"""Enough for 10,000 logs. Parsing keeps the interpreter's lock, so that even in a thread it stalls the event loop."""
 MIN_BYTES_PER_SECOND = 20_000
 MAX_RETRY_AFTER = 10
 IDLE_CONNECTIONS = 4
@@ -42,6 +44,8 @@ for _name in ("urllib3.connectionpool", "urllib3.connection"):
 class RpcEndpoint(ABC):
     """One server of JSON-RPC, which errors call by its `name`. Thread-safe."""
 
+    max_json_values = MAX_JSON_VALUES
+
     def __init__(self, name: str) -> None:
         self.name = name
         self._ids = itertools.count(1)
@@ -55,7 +59,7 @@ class RpcEndpoint(ABC):
         """
         request: dict[Any, Any] = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
         status, body = self._post(Web3.to_json(request), timeout)
-        response = _parse_object(body)
+        response = _parse_object(body, self.max_json_values)
         # A proxy that has not read the request cannot repeat its ID.
         if response.get("error") and response.get("id") in (request["id"], None):
             raise RpcError(method, response["error"])
@@ -152,8 +156,14 @@ def _read(response: requests.Response, deadline: float) -> bytes:
     return bytes(body)
 
 
-def _parse_object(body: bytes) -> dict[str, Any]:
-    """Return the JSON object in a body, or an empty one. Error messages are not always valid UTF-8."""
+def _parse_object(body: bytes, max_values: int) -> dict[str, Any]:
+    """Return the JSON object in a body, or an empty one. Error messages are not always valid UTF-8.
+
+    Raises:
+        NoResponseError: The body has too many values. An empty list takes 3 bytes there, and 60 bytes of memory.
+    """
+    if sum(map(body.count, (b",", b"[", b"{"))) > max_values:
+        raise NoResponseError(f"the response exceeds {max_values} values")
     try:
         parsed = json.loads(body.decode(errors="replace"))
     except (ValueError, RecursionError):

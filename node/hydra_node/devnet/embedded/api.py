@@ -183,7 +183,9 @@ def decode_transaction(raw: bytes) -> SignedTransactionAPI:
 
 
 PRIORITY_FEE = 10**9
-MAX_LOGS = 10_000
+MAX_LOG_BYTES = 1 << 20
+"""About the largest response to `eth_getLogs` for more than one block. Gas bounds the logs of a single block."""
+_BYTES_PER_LOG = 700  # of JSON, besides the log's data
 _BLOB_TRANSACTION = 3
 
 
@@ -319,10 +321,14 @@ class EthApi:
     def _logs(self, query: LogFilter) -> list[Json]:
         wanted = set(map(encode_hex, query.address))
         logs: list[Json] = []
-        for block in self._chain.used_blocks(query.first, query.last):
-            logs += [log for log in self._cached_logs(block.header.block_number) if log["address"] in wanted]
-            if len(logs) > MAX_LOGS:
-                raise RefusalError(f"query returned more than {MAX_LOGS} results: use a smaller block range")
+        size = 0
+        for count, block in enumerate(self._chain.used_blocks(query.first, query.last), 1):
+            # Unwanted logs count too, since they take as long to read.
+            found = self._cached_logs(block.header.block_number)
+            size += sum(_BYTES_PER_LOG + len(log["data"]) for log in found)
+            if size > MAX_LOG_BYTES and count > 1:
+                raise RefusalError(f"query returned more than {MAX_LOG_BYTES} bytes: use a smaller block range")
+            logs += [log for log in found if log["address"] in wanted]
         return logs
 
     def _logs_of(self, number: int) -> list[Json]:

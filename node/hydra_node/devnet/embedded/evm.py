@@ -20,6 +20,7 @@ from eth_utils.exceptions import ValidationError
 
 from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
+from hydra_node.system.logs import log_refusal
 
 BASE_FEE = 7  # wei; EIP-1559 leaves this value unchanged while blocks are at most half full
 COINBASE = Address(bytes(12) + b"embedded")
@@ -148,7 +149,7 @@ class EvmChain:
             try:
                 receipt, _ = vm.apply_transaction(header, transaction)
             except ValidationError as error:
-                log.warning("dropped transaction 0x%s: %s", transaction.hash.hex(), error)
+                log_refusal(log, "dropped transaction 0x%s: %s", transaction.hash.hex(), error)
             else:
                 header = vm.add_receipt_to_header(header, receipt)
                 mined.append(transaction)
