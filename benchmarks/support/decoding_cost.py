@@ -44,6 +44,7 @@ class Meter:
     def __init__(self) -> None:
         self._costs: list[float] = []
         self._stalls: list[float] = []
+        self.cpu_seconds_per_request: float | None = None
 
     @property
     def cpu_seconds_per_megabyte(self) -> float:
@@ -54,11 +55,13 @@ class Meter:
         return max(self._stalls)
 
     @contextlib.asynccontextmanager
-    async def measure(self, size: int) -> AsyncIterator[None]:
+    async def measure(self, size: int, *, requests: int = 0) -> AsyncIterator[None]:
         """Measure the body of an `async with`, in which the node receives `size` bytes and deals with them.
 
         Build the input before the block, because all CPU time of the process counts, a sender's too. Send at least
         some hundred kilobytes, by repeating a small input, so that fixed costs do not dominate.
+
+        Pass the number of `requests` if the input consists of tiny ones, whose cost is that of answering them.
         """
         loop = asyncio.get_running_loop()
 
@@ -78,8 +81,11 @@ class Meter:
         timer = loop.call_later(TICK_SECONDS, tick)
         try:
             yield
+            timer.cancel()  # or it would go on ticking while the next input is built
             tick()
             self._costs.append((last.cpu - began.cpu) / (size / 1e6))
+            if requests:
+                self.cpu_seconds_per_request = (last.cpu - began.cpu) / requests
         finally:
             timer.cancel()
             gc.unfreeze()

@@ -4,7 +4,7 @@ import asyncio
 import re
 import time
 
-from benchmarks.support.decoding_cost import Meter
+from benchmarks.support.decoding_cost import TICK_SECONDS, Meter
 
 WORK_SECONDS = 0.15
 
@@ -34,4 +34,13 @@ async def test_time_in_which_the_process_does_not_run_is_no_stall() -> None:
     meter = Meter()
     async with meter.measure(1_000_000):
         time.sleep(WORK_SECONDS)  # noqa: ASYNC251  stands for a machine that runs other programs
+    assert meter.longest_stall_seconds < WORK_SECONDS / 2
+
+
+async def test_work_after_a_measurement_is_no_stall() -> None:
+    meter = Meter()
+    async with meter.measure(1_000_000):
+        pass
+    compute(WORK_SECONDS)
+    await asyncio.sleep(2 * TICK_SECONDS)
     assert meter.longest_stall_seconds < WORK_SECONDS / 2
