@@ -19,6 +19,7 @@ from hydra_node.daemon import folder_of
 from hydra_node.errors import HydraError
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
+from hydra_node.session.recovery import again_after_restore
 from hydra_node.session.registry import ProcessRecord, find_daemon, processes, request_stop
 from hydra_node.session.session import Session
 from hydra_node.system import autostart, supervisor
@@ -100,7 +101,7 @@ async def perform_duties(
     """Perform the duties of `account` in this process until canceled, and call `on_idle` whenever none is left."""
     from hydra_node.daemon.duties import Duties
 
-    await Duties(host, client, account, session.config).run(on_idle)
+    await again_after_restore(lambda: Duties(host, client, account, session.config).run(on_idle))
 
 
 def enrolled_pid(home: Path) -> int | None:

@@ -21,6 +21,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
+from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted
 from hydra_node.chain.tx.outbox import TxState
@@ -76,7 +77,9 @@ class DutyList:
     @cached_property
     def _done(self) -> Path:
         network = f"{chain_name(self._client.rpc)}-{self._client.deployment.fingerprint}"
-        return self._folder / "duties" / f"{network}-{self._account}"
+        # A host that restores a backup undoes finished duties, and gives the later numbers to other jobs.
+        restores = "".join(f"-{each.lost_hash[-8:]}" for each in self._client.history.rollbacks[-1:])
+        return self._folder / "duties" / f"{network}-{self._account}{restores}"
 
     def pending(self) -> list[Duty]:
         """Return the unfinished duties, as of the history's last refresh or poll. Blocking."""
@@ -140,6 +143,7 @@ class Duties:
         self._sweep_at = 0.0
         self._tasks = TaskOwner()
         self._tracked: set[int] = set()
+        self._has_resent = False  # what a host has lost; a lost commitment is a duty only once it is back on the chain
         self.idle = False
         self.delayed_at = 0.0
 
@@ -163,6 +167,9 @@ class Duties:
         try:
             if not await self._updates.next(Urgency.IDLE, tick=TICK_SECONDS) and self.delayed_at:
                 return []
+            if self._client.sender is not None and not self._has_resent:
+                await asyncio.to_thread(self._client.sender.before_use)
+                self._has_resent = True
             expects_more = await asyncio.to_thread(self._expects_more)  # first, or a duty could slip between the two
             pending = await asyncio.to_thread(self._list.pending)
             if not self.idle and not expects_more and self._are_hopeless(pending):
@@ -172,6 +179,8 @@ class Duties:
             if time.monotonic() >= self._sweep_at:
                 self._sweep_at = time.monotonic() + SWEEP_SECONDS
                 await asyncio.to_thread(disk.unpin_inputs, self._host.store, self._is_unused)
+        except HostRestoredError:
+            raise
         except (HydraError, OSError) as error:
             log.log(logging.DEBUG if self.delayed_at else logging.WARNING, "duties are delayed: %s", error)
             self.delayed_at = self.delayed_at or time.monotonic()

@@ -29,7 +29,7 @@ from hydra_node.session.config import Config
 from hydra_node.session.limits import STRANGER_UPLOAD_LIMIT, Limits
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
-from hydra_node.session.recovery import Recovery
+from hydra_node.session.recovery import Recovery, again_after_restore
 from hydra_node.session.registry import Registration
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
@@ -109,7 +109,7 @@ async def train_within(
         training = partial(train, host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
         recovery = Recovery(host.directory, observe)
         async with in_background(recovery.watch_disk()):
-            await recovery.run(training)
+            await again_after_restore(partial(recovery.run, training))
 
 
 @dataclass

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Self
 
+from hydra_node.chain.events.store import EventStore
 from hydra_node.compute.engine.manifest import FROZEN_PREFIX
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
@@ -131,6 +132,22 @@ def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
     for path in folder.glob("*"):
         if path.name != "metrics.jsonl":
             filesystem.discard(path)
+
+
+def discard_restored_jobs(store: BlockStore, training: Path, history: EventStore) -> None:
+    """Delete all that a trainer keeps for its jobs, once after each restore of an older backup by its host.
+
+    The journals hold steps and launches that the restored chain does not know, and a lost job's number may now be that
+    of another job. The validator has each job's certified state. Blocking, and safe to repeat after a crash.
+    """
+    if not history.rollbacks:
+        return
+    done = training / f"restored-{history.rollbacks[-1].lost_hash[-8:]}"
+    if not done.exists():
+        for folder in training.glob("job-*"):
+            discard_job(store, training, int(folder.name.removeprefix("job-")))
+        filesystem.remove(filesystem.private_directory(training) / "dropped")
+        done.touch()
 
 
 def _cache_model(store: BlockStore, program: Cid) -> None:

@@ -17,6 +17,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import TypeVar
 
+from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.events.store import DamagedStoreError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.chain.tx.sender import AccountBusyError
@@ -96,6 +97,15 @@ def is_disk_full(folder: Path) -> bool:
         return False
 
 
+async def again_after_restore(work: Callable[[], Awaitable[T]]) -> T:
+    """Return the result of `work`, which begins again, with a fresh state, whenever a host restores an older backup."""
+    while True:
+        try:
+            return await work()
+        except* HostRestoredError:
+            _log.warning("the host has restored an older backup; beginning again from its chain")
+
+
 class Recovery:
     """Repeats the work of one role after each failure that can pass. Its tasks share it, so a cause is reported once.
 
@@ -103,9 +113,18 @@ class Recovery:
         folder: The role's data directory.
         report: Receives a `Notice` when the role begins to wait.
         waits_for_peers: Whether to wait for missing content. That of a job which ended long ago may never return.
+        before_retry: Called in a thread before work is repeated. It raises if the work no longer makes sense.
     """
 
-    def __init__(self, folder: Path, report: Listener, *, waits_for_peers: bool = True) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        report: Listener,
+        *,
+        waits_for_peers: bool = True,
+        before_retry: Callable[[], None] | None = None,
+    ) -> None:
+        self._before_retry = before_retry
         self._folder = folder
         self._report = report
         self._waits_for_peers = waits_for_peers
@@ -116,6 +135,8 @@ class Recovery:
         pause = FIRST_PAUSE_SECONDS
         while True:
             try:
+                if self._before_retry and self._failed_at:
+                    await asyncio.to_thread(self._before_retry)
                 return await work()
             except Exception as error:  # noqa: BLE001  `note` raises all others
                 cause = self.note(error)

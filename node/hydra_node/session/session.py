@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.contracts.client import ChainClient, connect
+from hydra_node.chain.contracts.resending import warn_of_restore
 from hydra_node.chain.contracts.verification import verify_contracts
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc import hosted
@@ -304,10 +305,13 @@ class Session:
             only_to_withdraw=self.only_to_withdraw,
         )
         chain.drand_relays = self.config.drand
+        if self.host_key is not None:
+            warn_of_restore(chain.history)
         if chain.sender is not None:
             if self.config.deployment is not None and not chain.deployment.is_older:  # which can approve nothing
                 self._verify_once(chain)
             _warn_unreported(chain.sender)
+            chain.sender.before_use()
         return chain
 
     def _verify_once(self, chain: ChainClient) -> None:

@@ -28,6 +28,7 @@ from hydra_node.chain.contracts.generated import (
 )
 from hydra_node.chain.contracts.plan import Parameters, Profile, parse_values
 from hydra_node.chain.contracts.poller import Poller, intervals_of
+from hydra_node.chain.contracts.resending import resend_lost
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog, LogDecoder
@@ -86,10 +87,12 @@ class ChainClient:
         self.sender = sender
         self.drand_relays: Sequence[str] = ()  # the public ones
         intervals = intervals_of(deployment, is_hosted=rpc.host_key is not None)
-        self.poller = Poller(self._poll, intervals)
+        self.poller = Poller(self._poll, intervals, lambda: len(self.history.rollbacks))
         if sender is not None:
             sender.tracker.on_mined = self.poller.wake
             sender.tracker.decoder = LogDecoder(rpc, deployment.addresses, only_frozen=deployment.is_older)
+            if rpc.host_key is not None:
+                sender.before_use = lambda: resend_lost(sender, self.history)
 
     @property
     def address(self) -> str:
@@ -142,7 +145,8 @@ class ChainClient:
         if self._state_dir is not None:
             name = f"{chain_name(self.rpc)}-{self.deployment.fingerprint}.sqlite"
             path = self._state_dir / "events" / name
-        return EventStore(self.events, path, finality=finality_depth(self.rpc.chain_id), may_lag=not self.rpc.is_local)
+        finality, is_hosted = finality_depth(self.rpc.chain_id), self.rpc.host_key is not None
+        return EventStore(self.events, path, finality=finality, may_lag=not self.rpc.is_local, is_hosted=is_hosted)
 
     def _poll(self) -> None:
         self.history.poll()

@@ -18,6 +18,7 @@ from typing import Self
 
 from hydra_node.chain.contracts.plan import Values
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.finality import LOCAL_CHAINS
 
 FASTEST_SECONDS = 0.4
@@ -96,9 +97,13 @@ class Poller:
     Args:
         poll: Reads the chain's news. Blocking.
         intervals: The pauses between polls.
+        count_rollbacks: Returns how often a host has restored an older backup, as of the last poll.
     """
 
-    def __init__(self, poll: Callable[[], None], intervals: Intervals) -> None:
+    def __init__(
+        self, poll: Callable[[], None], intervals: Intervals, count_rollbacks: Callable[[], int] = lambda: 0
+    ) -> None:
+        self.count_rollbacks = count_rollbacks
         self._poll = poll
         self._changed = threading.Condition()
         self._intervals = intervals
@@ -178,6 +183,7 @@ class Subscription:
     def __init__(self, poller: Poller) -> None:
         self._poller = poller
         self._seen: _Poll | None = None
+        self._rollbacks: int | None = None
 
     async def next(self, urgency: Urgency, *, tick: float | None = None) -> bool:
         """Wait until the event store is newer than at the last call, and no older than the urgency allows.
@@ -192,6 +198,7 @@ class Subscription:
 
         Raises:
             HydraError: The poll has failed, typically with `RpcUnavailableError`. The next call waits for another.
+            HostRestoredError: What the caller has read from the event store since its first call may be undone.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(tick if self._seen else None) as timeout:
@@ -201,4 +208,7 @@ class Subscription:
         assert self._seen is not None
         if self._seen.error:
             raise self._seen.error.with_traceback(None)
+        earlier, self._rollbacks = self._rollbacks, self._poller.count_rollbacks()
+        if earlier not in (None, self._rollbacks):
+            raise HostRestoredError
         return True

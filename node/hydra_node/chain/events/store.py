@@ -22,6 +22,7 @@ from pathlib import Path
 
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.database import is_corruption, open_database, transaction
+from hydra_node.chain.events import rollbacks
 from hydra_node.chain.events.archive import INDEXES, Archive
 from hydra_node.chain.events.index import EventIndex
 from hydra_node.chain.events.logs import RECENT_BLOCKS, EventLog, Log, LogRange, LogRecord, Tip
@@ -81,20 +82,30 @@ class EventStore(EventIndex):
             and removes events; otherwise it is treated as a lagging node.
         depth: Minimum number of recent blocks that stay above the anchor.
         may_lag: Whether a lower head is a lagging node even if `finality` is zero.
+        is_hosted: Whether the chain is a host's, on which a replaced block means that a backup was restored.
 
     Attributes:
         head: The number of the latest block that was read, or -1.
         now: The chain time at that read, or 0. It is set last, so whoever has read it finds the events up to it.
+        rollbacks: The restores of an older backup that this machine has ever noticed, oldest first.
     """
 
     def __init__(
-        self, log: EventLog, path: Path | None = None, *, finality: int = 0, depth: int = DEPTH, may_lag: bool = False
+        self,
+        log: EventLog,
+        path: Path | None = None,
+        *,
+        finality: int = 0,
+        depth: int = DEPTH,
+        may_lag: bool = False,
+        is_hosted: bool = False,
     ) -> None:
         super().__init__()
         self._log = log
         self._path = path
         self._finality = finality
         self._may_lag = may_lag or finality > 0
+        self._is_hosted = is_hosted
         self._depth = max(depth, finality)
         self._lock = threading.Lock()
         self._health = _Health.SOUND
@@ -106,6 +117,7 @@ class EventStore(EventIndex):
         self._polled: Tip | None = None
         self.head = -1
         self.now = 0
+        self.rollbacks: tuple[rollbacks.Rollback, ...] = ()
 
     def close(self) -> None:
         """Close the database."""
@@ -167,6 +179,9 @@ class EventStore(EventIndex):
             return
         self._head = tip.number
         unchanged = self._last_unchanged(tip)
+        if self._is_hosted:
+            rollbacks.record_if_rolled_back(self._db, self._log.block_hash, unchanged)
+            self.rollbacks = rollbacks.read(self._db)
         # A block that is still canonical vouches for those below it.
         if unchanged < self._progress().anchor and not self._is_same_chain():
             self._reset()
@@ -367,7 +382,7 @@ def _open(
     path: Path | None, first: int, *, is_damaged: bool = False
 ) -> tuple[sqlite3.Connection, sqlite3.Connection | None]:
     """Return a connection, and another for queries, since the first may wait for another process."""
-    schema = _SCHEMA.format(first=first) + INDEXES
+    schema = _SCHEMA.format(first=first) + INDEXES + rollbacks.SCHEMA
     if path is None:
         return open_database(None, schema), None
     filesystem.private_directory(path.parent)

@@ -3,7 +3,8 @@
     sent <-> mined -> final, failed or replaced
 
 An entry is a call together with its nonce, and exists from the moment at which the call is signed. It is fsynced before
-it is broadcast. No method removes an entry, changes its nonce or leaves one of the last three states.
+it is broadcast. No method removes an entry, changes its nonce or leaves one of the last three states. The one exception
+is a transaction that a host has lost by restoring a backup, which becomes *replaced* from any state.
 
 An entry may have an idempotency key ("round-7-commit"), which finds it from any process. An entry without a key belongs
 to the caller that waits for it. If that caller stops before it has the outcome, the entry is *interrupted*, and an
@@ -55,6 +56,7 @@ CREATE INDEX IF NOT EXISTS nonces ON entries (nonce);
 CREATE INDEX IF NOT EXISTS unreported ON entries (number) WHERE owner IS NOT NULL;
 """
 
+_LOST = "the host has restored an older backup, which has undone this transaction; repeat the command"
 _MAX_SQLITE_INTEGER = 2**63 - 1
 
 
@@ -160,6 +162,26 @@ class Outbox:
     def unsettled(self) -> list[OutboxEntry]:
         """Return the entries whose state can still change."""
         return self._select("state IN ('sent', 'mined')")
+
+    def last_executed(self) -> OutboxEntry | None:
+        """Return the latest entry that a final block has executed, whether it succeeded or reverted."""
+        found = self._select("number = (SELECT MAX(number) FROM entries WHERE state IN ('final', 'failed'))")
+        return found[0] if found else None
+
+    def lost(self) -> list[OutboxEntry]:
+        """Return the entries between `mark_lost` and `settle_lost`, about which nobody has decided yet."""
+        return self._select("state = 'replaced' AND reason = ?", _LOST)
+
+    def mark_lost(self, numbers: Sequence[int]) -> None:
+        """Record that a restored chain does not have these entries. This frees their nonces and idempotency keys."""
+        # A call that had reverted has had no effect on either chain, so nothing is left to decide about it.
+        update = """UPDATE entries SET reason = iif(state = 'failed', reason, ?), state = 'replaced', block = NULL,
+            owner = NULL WHERE number IN (SELECT value FROM json_each(?))"""
+        self._execute(update, _LOST, _to_json(numbers), sync=True)
+
+    def settle_lost(self, number: int, reason: str) -> None:
+        """Record what has been done about a lost entry."""
+        self._execute("UPDATE entries SET reason = ? WHERE number = ?", reason, number, sync=True)
 
     def last_block(self) -> int:
         """Return the highest block in which a transaction was seen, or 0."""

@@ -11,10 +11,11 @@ a copy that a proxy has already delivered. Outcomes come from blocks alone; see 
 import logging
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 
 from eth_hash.auto import keccak
@@ -23,6 +24,7 @@ from filelock import FileLock, Timeout
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.deployment import chain_name
+from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
@@ -112,8 +114,7 @@ def _holds_its_nonce(rpc: Rpc, address: str, entry: OutboxEntry) -> bool:
     """An entry always does, unless a development chain has been rolled back."""
     if entry.state in (TxState.SENT, TxState.MINED) or not rpc.is_local:
         return True
-    assert entry.block is not None
-    block = rpc.find_full_block(entry.block)
+    block = None if entry.block is None else rpc.find_full_block(entry.block)
     return block is not None and block.find(address, entry.nonce) is not None
 
 
@@ -124,6 +125,7 @@ BUMP_BLOCKS = 4
 LOCK_SECONDS = 60.0
 ALLOWANCE_SECONDS = 4 * TIMEOUT
 _RECENT_SECONDS = 24 * 3600
+_PAYMENTS = ("HydraToken.transfer", "StakeManager.stake")
 _MAX_OVERBID = 10  # times the market rate; beyond it, fees are not what holds a transaction back
 # Responses of a node that already has a transaction with this nonce, which is usually the same one.
 _NONCE_IN_USE = ("already", "known transaction", "nonce", "replacement")
@@ -161,6 +163,9 @@ class Sender:
         max_fee: The most wei that one transaction may cost; see `fee_cap`.
         finality: Confirmations after which a transaction is final. The default depends on the chain.
         repairs_outbox: Whether to replace a damaged outbox; see `repair`.
+
+    Attributes:
+        before_use: Called before a caller's first look at the outbox, so that what a host has lost is sent first.
     """
 
     def __init__(
@@ -193,7 +198,9 @@ class Sender:
         self.tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
         self._locked = partial(lock_account, path.with_suffix(".lock"), self.address, LOCK_SECONDS, rpc.outages)
         self._allowances = path.with_suffix(".allowances.lock")
+        self._resending = path.with_suffix(".resending.lock")
         self._thread = _ThreadState()
+        self.before_use: Callable[[], None] = lambda: None
 
     def lock_allowances(self) -> AbstractContextManager[None]:
         """Lock the account's token allowances against other local senders. Raises `AccountBusyError`."""
@@ -234,6 +241,7 @@ class Sender:
 
     def resume(self, key: str) -> Receipt | None:
         """Wait for the transaction with this idempotency key, like `send`. Return None if none can be mined."""
+        self.before_use()
         entry = self.outbox.by_key(key)
         if entry is None:
             return None
@@ -247,6 +255,7 @@ class Sender:
         Use it for a call whose arguments are computed from the chain's state, such as topping up a balance, and read
         that state afterwards. A retry then neither overlooks a pending call nor is mistaken for an old, equal one.
         """
+        self.before_use()
         number = 1
         while True:
             key = f"{series}-{number}"
@@ -268,6 +277,7 @@ class Sender:
         if self._thread.operation is not None:
             yield self._thread.operation
             return
+        self.before_use()
         with self.outbox.new_owner() as owner:
             operation = self._thread.operation = TxScope(owner)
             try:
@@ -322,6 +332,10 @@ class Sender:
             if entry is None:
                 fees = self._affordable_fees(call, market)
                 nonce = next_nonce(self._rpc, self.address, self.outbox)
+                # The host may have come back with a backup while this call waited for it. If the call went ahead, its
+                # receipt would hide from `mark_lost` that earlier ones are gone.
+                if self._rpc.host_key and any(each.state is TxState.FINAL for each in self.outbox.by_nonce(nonce)):
+                    raise HostRestoredError
                 signed = self._sign(call, nonce, fees)
                 if is_abandoned.get()():
                     raise TransactionRejectedError(f"{call.title} was canceled", remedy="repeat the call to send it")
@@ -371,6 +385,38 @@ class Sender:
             if entry.state is not TxState.SENT:
                 raise HydraError(f"transaction number {number} is {entry.state}", expected="a pending transaction")
             self._replace(entry, cancels=True)
+
+    def mark_lost(self) -> None:
+        """Mark the outbox's entries that a hosted chain no longer has, because its host has restored a backup."""
+        latest = self.outbox.last_executed()
+        if self._rpc.host_key is None or latest is None or self.tracker.has_receipt(latest):
+            return
+        with self._locked():
+            if self.outbox.last_executed() != latest:
+                return  # another process was first, and what is pending now is meant for the restored chain
+            # A pending entry counts too: its nonce follows those that are lost, and it may name a lost job.
+            newest_first = (each for each in reversed(self.outbox.entries()) if each.state is not TxState.REPLACED)
+            lost = takewhile(lambda each: not self.tracker.has_receipt(each), newest_first)
+            self.outbox.mark_lost([each.number for each in lost])
+
+    @contextmanager
+    def resending(self) -> Iterator[Callable[[OutboxEntry], None]]:
+        """Yield a function that sends a lost entry's call again and waits for it. Other senders wait meanwhile.
+
+        A transfer or a stake that was sent again counts as interrupted. So a user who has heard of the loss, and who
+        repeats the command, resumes that transaction instead of paying twice.
+        """
+
+        def resend(entry: OutboxEntry) -> None:
+            batch = TxBatch(TxScope(owner))
+            resent = self.submit(batch, self._prepare(replace(entry.call, gas=None), entry.key), key=entry.key)
+            self.wait(batch)
+            if entry.call.title not in _PAYMENTS:
+                self.outbox.mark_reported([resent.number])
+
+        lock = lock_account(self._resending, self.address, ALLOWANCE_SECONDS, self._rpc.outages)
+        with lock, self.outbox.new_owner() as owner:
+            yield resend
 
     def _prepare(self, call: ContractCall, key: str | None) -> ContractCall:
         """Return the call with its gas limit. An earlier transaction is not simulated, since it may have been mined."""
@@ -428,6 +474,7 @@ class Sender:
     def _push(self, waiting: OutboxEntry) -> None:
         """Help a transaction without an outcome along, and with it the lower nonces that must be mined first."""
         self._require_same_chain()
+        self.mark_lost()
         # Nonces are mined in order. If a process died between signing and broadcasting, nobody else would send its
         # transaction, and every later one would wait forever.
         due_nonce = self.tracker.transaction_count("latest")

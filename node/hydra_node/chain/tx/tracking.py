@@ -108,6 +108,10 @@ class Tracker:
         """Return whether the node has the signed transaction, pending or mined."""
         return bool(self._rpc.request("eth_getTransactionByHash", f"0x{attempt.tx_hash.hex()}"))
 
+    def has_receipt(self, entry: OutboxEntry) -> bool:
+        """Return whether the node's chain contains one of an entry's attempts."""
+        return self._find_receipt(entry) is not None
+
     def outcome(self, number: int) -> Receipt | None:
         """Look up and record the receipt of an outbox entry. Return it, or None if there is no outcome yet.
 

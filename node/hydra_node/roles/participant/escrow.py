@@ -8,6 +8,7 @@ from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, current_phase, opening, retained_until
+from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.events import Listener, Notice, TokensMoved, Topic
 from hydra_node.roles.participant.account import job_name, require_tokens
@@ -90,7 +91,15 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
 async def recovery_for(client: ChainClient, host: "Host", job_id: int, report: Listener) -> Recovery:
     """Return the `Recovery` of a command that waits for a job. If that has ended already, a person waits instead."""
     job = await Recovery(host.directory, report).run(lambda: asyncio.to_thread(client.escrow.job, job_id))
-    return Recovery(host.directory, report, waits_for_peers=not job.ended_at)
+    rollbacks = client.history.rollbacks
+
+    def require_same_chain() -> None:
+        # After a restore, the job's number may be that of another job, to which the user has agreed to nothing.
+        client.history.refresh()
+        if client.history.rollbacks != rollbacks:
+            raise HostRestoredError
+
+    return Recovery(host.directory, report, waits_for_peers=not job.ended_at, before_retry=require_same_chain)
 
 
 async def wait_for_committee(client: ChainClient, job_id: int, report: Listener) -> None:

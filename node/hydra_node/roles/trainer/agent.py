@@ -17,6 +17,7 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
+from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.rewards import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcUnavailableError
@@ -476,6 +477,7 @@ async def train(
         BannedError: The trainer failed an audit. It takes no further job, but first finishes those in progress.
         HydraError: The job is invalid, or unsuitable for this machine or wallet. A follower only reports that.
     """
+    await asyncio.to_thread(disk.discard_restored_jobs, host.store, options.folder, client.history)
     finder = JobFinder(host, client, options, report, attend)
     while not options.follow:
         trainer = Trainer(finder, await finder.next_job())
@@ -489,6 +491,8 @@ async def train(
         job_id = trainer.job.job_id
         try:
             await trainer.run()
+        except HostRestoredError:
+            raise  # it concerns all jobs
         except HydraError as error:
             report(Notice(f"job {job_id}: {error}", Topic.JOB_FAILED, job=job_id))
             finder.defer(job_id, RETRY_SECONDS)

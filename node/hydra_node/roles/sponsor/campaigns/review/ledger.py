@@ -67,6 +67,12 @@ class ReviewStore:
         return cls(home / "reviews" / f"{network_name(client)}.sqlite")
 
     def add_delivery(self, delivery: Delivery) -> None:
+        """Record where a campaign's data is. A review of other data under the same number is forgotten."""
+        earlier = self.delivery(delivery.campaign)
+        # Only a host that restores a backup changes a final result. The positions then refer to other items.
+        if earlier and earlier.scores_cid != delivery.scores_cid:
+            self._write("DELETE FROM findings WHERE campaign = ?", [(delivery.campaign,)])
+            self._write("DELETE FROM decisions WHERE campaign = ?", [(delivery.campaign,)])
         self._write("REPLACE INTO deliveries VALUES (?, ?, ?, ?, ?)", [astuple(delivery)])
 
     def delivery(self, campaign: int) -> Delivery | None:

@@ -1,0 +1,81 @@
+"""Send again the transactions that a host has lost by restoring an older backup.
+
+Broadcasting the same bytes again would be wrong. The new chain gives the numbers of lost jobs and submissions to
+others, so an old call could cancel another job, or commit data to a campaign that its contributor has never agreed to.
+A call that names such a number is therefore repeated only if that job or submission is older than the backup.
+
+Only what a person has decided is repeated here. Trainers and the node's duties decide their calls from the chain's
+state, and so repeat them by themselves. A lost job or campaign is not opened again either, since it may have been
+finished and exported in the meantime. Its sponsor is told, and repeating the command opens it.
+"""
+
+import logging
+import math
+import time
+
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import Committed, JobOpened
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.tx.outbox import OutboxEntry
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.tx.transactions import TransactionRejectedError
+
+REMINDER_SECONDS = 24 * 3600
+_OF_CREDITS = ("HydraToken.approve", "HydraToken.transfer", "StakeManager.stake", "StakeManager.requestWithdraw")
+_OF_A_JOB = (
+    *("Settlements.cancel", "SubmissionRegistry.commit"),
+    *("SubmissionRegistry.invite", "SubmissionRegistry.revokeInvitation"),
+)
+_OF_A_SUBMISSION = ("SubmissionRegistry.revoke",)
+_FIRST_ARGUMENT = slice(4, 36)
+
+log = logging.getLogger(__name__)
+
+
+def resend_lost(sender: Sender, history: EventStore) -> None:
+    """Find the account's transactions that the host has lost, and send again those that still mean the same.
+
+    Blocking, and safe to repeat after a crash. If nothing is lost, it takes one request.
+    """
+    sender.mark_lost()
+    if not sender.outbox.lost():
+        return
+    with sender.resending() as resend:
+        history.refresh()
+        for entry in sender.outbox.lost():
+            outcome = "not sent again"
+            if means_the_same(entry, history):
+                try:
+                    resend(entry)
+                    outcome = "sent again"
+                except (RevertedError, TransactionRejectedError) as error:
+                    outcome = f"not sent again ({error.what})"
+            reason = f"the host has lost {entry.call.title} by restoring an older backup, and it was {outcome}"
+            sender.outbox.settle_lost(entry.number, reason)
+            log.info("%s", reason)
+
+
+def means_the_same(entry: OutboxEntry, history: EventStore) -> bool:
+    """Return whether a lost call is a person's decision that has the same meaning on the restored chain."""
+    title = entry.call.title
+    number = int.from_bytes(entry.call.data[_FIRST_ARGUMENT])
+    subject: JobOpened | Committed | None
+    if title in _OF_A_JOB:
+        subject = history.latest(JobOpened, job_id=number)
+    elif title in _OF_A_SUBMISSION:
+        subject = history.latest(Committed, submission_id=number)
+    else:
+        return title in _OF_CREDITS
+    later_rollbacks = [each for each in history.rollbacks if each.noticed_at > entry.created]
+    last_shared_block = min((each.kept_block for each in later_rollbacks), default=math.inf)
+    return subject is not None and subject.block <= last_shared_block
+
+
+def warn_of_restore(history: EventStore) -> None:
+    """Tell the user of a restore that this machine has noticed within a day, even if its daemon noticed it first."""
+    history.refresh()
+    if any(time.time() - each.noticed_at < REMINDER_SECONDS for each in history.rollbacks):
+        log.warning(
+            "the host has restored an older backup. Your wallet sends its lost stakes, transfers and submissions again "
+            "(see: hydra-node tx list). To open a lost job or campaign again, repeat its command"
+        )
