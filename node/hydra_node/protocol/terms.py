@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.finality import finality_depth
+from hydra_node.chain.finality import HOSTED_CHAIN, finality_depth
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 
@@ -15,6 +15,8 @@ DEFAULT_FEE_PERCENT = 5
 USUAL_STAKE_MULTIPLE = 100
 BONDS_PER_STAKE = 50
 MIN_DEFAULT_WINDOW = 300
+HOSTED_SPARE_SECONDS = 7 * 24 * 3600
+"""The time that a hosted job or campaign has to spare by default. The clock runs on while nobody can reach the host."""
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
 STRANGER_FEE_DIVISOR = 4  # SubmissionRegistry admits a base fee of up to the reward divided by this
 # The options that set the terms, by the names under which the contracts refuse them.
@@ -78,6 +80,11 @@ def default_window(client: ChainClient, needed: float) -> int:
     # Validators act on a job only once its block is final, which on some chains takes longer than a small job's phase.
     ample = min(max(needed, MIN_DEFAULT_WINDOW) + finality_seconds(client), limits.max_window)
     return math.ceil(max(needed, ample, limits.min_window))
+
+
+def spare_seconds(client: ChainClient, usual: int) -> int:
+    """Return the default time for participants to find a job or a campaign: the `usual` seconds, or a hosted week."""
+    return HOSTED_SPARE_SECONDS if client.deployment.chain_id == HOSTED_CHAIN else usual
 
 
 def finality_seconds(client: ChainClient) -> int:

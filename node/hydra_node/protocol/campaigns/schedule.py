@@ -10,7 +10,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.protocol.campaigns.capacity import TIME_MARGIN
 
 _FINALITY_WAITS = 3  # before ballots are committed, before they are revealed, and for the pay itself
-_MINUTE, _HOUR = 60, 3600
+_MINUTE, _HOUR, _DAY = 60, 3600, 86_400
 
 
 def settling_seconds(window: int, appeal_seconds: int, finality_seconds: int) -> int:
@@ -37,7 +37,9 @@ def expected_pay_at(history: EventStore, campaign: int, now: int, finality_secon
 
 
 def format_wait(seconds: int) -> str:
-    """Return a waiting time, rounded up: "40 min" or "13 h"."""
+    """Return a waiting time, rounded up: "40 min", "13 h" or "7 days"."""
+    if seconds > 3 * _DAY:
+        return f"{math.ceil(seconds / _DAY)} days"
     if seconds > 3 * _HOUR:
         return f"{math.ceil(seconds / _HOUR)} h"
     return f"{max(1, math.ceil(seconds / _MINUTE))} min"

@@ -36,6 +36,7 @@ from hydra_node.protocol.terms import (
     default_fee,
     default_window,
     finality_seconds,
+    spare_seconds,
 )
 from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.account import positive_amount, require_tokens
@@ -52,6 +53,7 @@ from hydra_node.session.session import Session
 from hydra_node.system.options import require_type
 
 MIN_DEFAULT_ITEMS = 100
+DEFAULT_SECONDS = 3600
 
 
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
@@ -186,7 +188,7 @@ def quote_campaign(
     fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
     bond = default_bond(client) if request.bond == "" else parse(str(request.bond))
     window = request.window or default_window(client, capacity.window)
-    offer = Offer(reward, fee, request.commit_seconds, window)
+    offer = Offer(reward, fee, request.commit_seconds or spare_seconds(client, DEFAULT_SECONDS), window)
     price = max(1, (reward - fee) // wanted)
     fee_items = TABLE_FEE_ITEMS if empty.view.modality == "tabular" else FEE_ITEMS
     stranger_fee = min(fee_items * price, reward // STRANGER_FEE_DIVISOR)

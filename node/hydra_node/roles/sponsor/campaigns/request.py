@@ -85,8 +85,9 @@ class CampaignRequest(ScoringOptions):
     to 1,024."""
     bond: Amount = ""
     """Deposit for a submission. Default: 2 tokens (testnet: 0.2)."""
-    commit_seconds: Annotated[int, Meta(ge=1), COMMON] = 3600
-    """For how long contributors can submit. Canceling the campaign closes it sooner."""
+    commit_seconds: Annotated[int | None, Meta(ge=1), COMMON] = None
+    """For how long contributors can submit. Canceling the campaign closes it sooner. Default: an hour, or a week on
+    a hosted network."""
     window: Annotated[int | None, Meta(ge=1)] = None
     """Seconds per phase of the validators' vote. Default: by the campaign's size."""
     validator_fee: Amount = ""

@@ -19,6 +19,7 @@ from hydra_node.protocol.terms import (
     check_training,
     committee_collateral,
     default_window,
+    spare_seconds,
     usual_stake,
     validator_stake,
 )
@@ -121,7 +122,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
     window = payment.window or default_window(client, ample)
     training_seconds = needs.slow_link_seconds
-    join_seconds = min(JOIN_SECONDS, limits.max_duration // 2)
+    join_seconds = min(spare_seconds(client, JOIN_SECONDS), limits.max_duration // 2)
     working = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
     # Trainers stop a window before the deadline, which must be at most half of the duration.
     with_closing = max(working, window) + window
