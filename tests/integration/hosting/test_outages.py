@@ -31,7 +31,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 HYDRA = 10**18
 HOUR = 3600
 LABELED = ReadOptions(label="label")
-HOST, HOMES = 0, 1
+HOST, HOMES, ELSEWHERE = 0, 1, 2
+STAY_CONNECTED = """
+import asyncio
+from hydra_node import Client
+from hydra_node.session.node import WalletNode
+async def stay():
+    async with WalletNode(Client().session).ephemeral():
+        print('{"event": "connected"}', flush=True)
+        await asyncio.Event().wait()
+asyncio.run(stay())
+"""
 WAIT_BEFORE_THE_REVEAL = """
 import pathlib, time
 from hydra_node.roles.contributor import submit
@@ -138,14 +148,31 @@ def test_a_validator_that_hangs_stops_the_clock_only_until_it_is_restarted(host:
 def switch() -> Iterator[Switch]:
     with contextlib.ExitStack() as stack:
         try:
-            started = stack.enter_context(Switch(2))
+            started = stack.enter_context(Switch(3))
         except NamespacesUnavailableError as error:
             pytest.skip(str(error))
         yield started
 
 
+def test_a_member_that_falls_silent_at_two_addresses_does_not_stop_the_clock(switch: Switch, tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(switch.joined(HOST))
+        host = stack.enter_context(hosted(tmp_path / "host", switch.address(HOST)))
+        eve = host.member(tmp_path / "eve", "eve")
+        for place in (HOMES, ELSEWHERE):
+            computer = Computer(tmp_path / f"eve-{place}", {"HYDRA_RPC": eve.config.rpc})
+            stack.callback(computer.kill)
+            with switch.joined(place):
+                computer.start(before=STAY_CONNECTED)
+            computer.wait_for("connected")
+        for place in (HOMES, ELSEWHERE):
+            switch.partition(place)
+        rpc = host.owner.session.reader.rpc
+        asyncio.run(wait_until(rpc, chain_time(rpc) + 30, timeout=45))
+        assert not host.network.status().problems
+
+
 def test_a_night_in_which_nobody_reaches_the_host_loses_nothing(switch: Switch, tmp_path: Path) -> None:
-    """The clock runs all night, although the members fall silent together, as they would to stop it."""
     with contextlib.ExitStack() as stack:
         stack.enter_context(switch.joined(HOST))
         host = stack.enter_context(hosted(tmp_path / "host", switch.address(HOST)))
