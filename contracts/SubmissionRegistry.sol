@@ -75,8 +75,8 @@ enum SubmissionState {
 }
 
 /// @param shown Whether it was revealed, and not revoked before the campaign closed.
-/// @param revealBy The time from which it can no longer be revealed: one window after its commitment. The escrow's
-/// `operatorDeadline` can come sooner.
+/// @param revealBy The time from which it can no longer be revealed: one window after its commitment. On a deployment
+/// with an operator, it is no sooner than the campaign's close, and no later than the escrow's `operatorDeadline`.
 /// @param payer The account that paid the bond; zero once the bond is settled.
 /// @param guaranteedItems How many of its items the budget covers, whatever others do later.
 struct Submission {
@@ -119,6 +119,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     JobEscrow public immutable escrow;
     uint96 public immutable minSubmissionFee;
     uint96 public immutable maxBond;
+    /// @dev Only a hosted network has an operator. Its clock runs on while nobody can reach the host.
+    bool private immutable _isHosted;
 
     mapping(uint256 => Intake) private _intakes;
     mapping(uint256 jobId => mapping(address key => Invitation)) private _invitations;
@@ -174,10 +176,15 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     /// @notice The job has not ended, or the bond is already settled.
     error BondNotDue(uint256 submissionId);
 
-    constructor(IERC20 token_, JobEscrow escrow_, uint96 minSubmissionFee_, uint96 maxBond_, address deployer)
-        Controlled(deployer)
-        EIP712("Hydra submissions", "1")
-    {
+    constructor(
+        IERC20 token_,
+        JobEscrow escrow_,
+        uint96 minSubmissionFee_,
+        uint96 maxBond_,
+        address operator,
+        address deployer
+    ) Controlled(deployer) EIP712("Hydra submissions", "1") {
+        _isHosted = operator != address(0);
         (token, escrow, minSubmissionFee, maxBond) = (token_, escrow_, minSubmissionFee_, maxBond_);
     }
 
@@ -259,7 +266,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         for (uint256 i = 0; i < submissionIds.length; ++i) {
             uint256 submissionId = submissionIds[i];
             Submission storage entry = _submissions[submissionId];
-            if (entry.state != SubmissionState.Committed || block.timestamp < entry.revealBy) continue;
+            if (entry.state != SubmissionState.Committed || block.timestamp < _revealBy(submissionId)) continue;
             emit Expired(submissionId, submissionId >> 32);
             _forfeit(submissionId, SubmissionState.Expired);
         }
@@ -477,11 +484,16 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         taken.itemCount += lot.itemCount;
     }
 
-    /// @dev The operator's notice ends reveals too. Otherwise a hostile sponsor could choose a long window, commit without
-    /// revealing, and so hold back everybody's pay and bonds.
-    function _revealBy(uint256 submissionId) private view returns (uint40) {
-        (uint40 usual, uint40 operators) = (_submissions[submissionId].revealBy, escrow.operatorDeadline(submissionId >> 32));
-        return operators != 0 && operators < usual ? operators : usual;
+    /// @dev On a hosted network, a commitment lasts until the campaign closes, so that a night without a connection costs
+    /// its contributor nothing. The operator's notice ends reveals too. Otherwise a hostile sponsor could choose a long
+    /// window, commit without revealing, and so hold back everybody's pay and bonds.
+    function _revealBy(uint256 submissionId) private view returns (uint40 deadline) {
+        deadline = _submissions[submissionId].revealBy;
+        if (!_isHosted) return deadline;
+        uint256 jobId = submissionId >> 32;
+        deadline = uint40(Math.max(deadline, escrow.workEndOf(jobId)));
+        uint40 operatorDeadline = escrow.operatorDeadline(jobId);
+        if (operatorDeadline != 0 && operatorDeadline < deadline) deadline = operatorDeadline;
     }
 
     function _requireSponsor(uint256 jobId) private view {

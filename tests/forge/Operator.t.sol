@@ -83,6 +83,24 @@ contract OperatorTest is World {
         show(late);
     }
 
+    function test_a_commitment_lasts_until_the_campaign_closes() public {
+        offer.window = WINDOW;
+        uint256 id = openCampaign();
+        (uint256 returning, uint256 absent) = (submit(id, WORKER), submit(id, SPONSOR));
+        uint256[] memory both = new uint256[](2);
+        (both[0], both[1]) = (returning, absent);
+        skip(jobOf(id).workEnd - block.timestamp - 1);
+        require(block.timestamp > submissions.submission(returning).revealBy);
+        submissions.expire(both);
+        show(returning);
+
+        skip(1);
+        fails(SubmissionRegistry.RevealTooLate.selector);
+        show(absent);
+        advance(id);
+        require(roundOf(id).stage == Stage.Voting);
+    }
+
     function _cancel(uint256 id) private {
         by(operator);
         settlements.cancelAsOperator(id);

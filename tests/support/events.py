@@ -38,6 +38,8 @@ class FakeHistory(EventIndex):
         self.replace_from(0, events, sys.maxsize)
         self.head = 0
         self.now = 0
+        self.is_hosted = False
+        self.rollbacks = ()
 
     @property
     def count(self) -> int:

@@ -12,6 +12,7 @@ from hydra_node.errors import printable
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.queue import reveal_deadline
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.roles.contributor.status import submission_status
 
@@ -114,9 +115,11 @@ def _submission_ids(view: ChainView, number: int) -> list[int]:
 
 def _submission(view: ChainView, key: int) -> dict[str, Any]:
     submission = view.projection.submissions[key]
+    commit = view.history.latest(Committed, submission_id=key)
+    is_late = commit is not None and view.now >= reveal_deadline(view.history, commit)
     return {
         "contributor": view.name(submission.contributor),
         "account": submission.contributor,
-        "state": submission_status(view.projection, key, view.now),
+        "state": submission_status(view.projection, key, is_late=is_late),
         "items": submission.item_count,
     }

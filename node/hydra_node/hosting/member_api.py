@@ -21,7 +21,7 @@ from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
-from hydra_node.chain.rpc.greeting import STANDING, Standing
+from hydra_node.chain.rpc.greeting import STANDING, MemberStanding
 from hydra_node.devnet.embedded.api import BlockTag, EthApi, decode_transaction
 from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Data, LogFilter, RefusalError, SimulatedCall
 from hydra_node.hosting.members import HostService, MemberBook
@@ -141,7 +141,9 @@ class MemberApi:
     def _standing(self, account: str) -> Any:
         member, owner = self._book().with_account(account), self._book().owner
         may_sponsor = member is not None and member.may_sponsor
-        return msgspec.to_builtins(Standing(may_sponsor, member.name if member else "", owner.name if owner else ""))
+        return msgspec.to_builtins(
+            MemberStanding(may_sponsor, member.name if member else "", owner.name if owner else "")
+        )
 
     def _check_sponsor(self, sender: bytes, data: bytes) -> None:
         """Raise RefusalError if a call opens a job or campaign for an account that the host has not allowed to.

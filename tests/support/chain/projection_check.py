@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, RoundSummary, projection_of
+from hydra_node.protocol.campaigns.queue import reveal_deadline
 
 
 def assert_projection_matches_contracts(client: ChainClient) -> None:
@@ -16,7 +18,9 @@ def assert_projection_matches_contracts(client: ChainClient) -> None:
     assert len(held.submissions) == sum(client.submissions.intake(number).submissions for number in held.campaigns)
     for number, known in held.submissions.items():
         actual = client.submissions.submission(number)
-        assert (known.contributor, known.state, known.reveal_by) == (actual.contributor, actual.state, actual.reveal_by)
+        assert (known.contributor, known.state) == (actual.contributor, actual.state)
+        (commit,) = client.history.find(Committed, submission_id=number)
+        assert reveal_deadline(client.history, commit) == actual.reveal_by
     for (job, owner), amount in held.claimed.items():
         assert client.escrow.claimed(job, owner) == amount
     _assert_rounds(client, held)

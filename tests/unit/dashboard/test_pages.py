@@ -53,12 +53,13 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
     terms = JobTerms(b"", "", 500 * HYDRA, 25 * HYDRA, 199, 60)
     opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
     committed = make_event(Committed, job_id=1, submission_id=7)
+    history = (opened, make_event(JobUpdated, job_id=1, job=job()), make_event(CampaignOpened, job_id=1, terms=TERMS))
     values: dict[str, Any] = {
         "chain_id": 1337,
         "training_registry": REGISTRY,
         "currency": HYDRA_TOKEN,
         "now": now,
-        "history": FakeHistory(opened, make_event(CampaignOpened, job_id=1, terms=TERMS), committed, *events),
+        "history": FakeHistory(*history, committed, *events),
         "projection": held,
         "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},

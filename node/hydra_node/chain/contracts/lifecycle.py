@@ -148,9 +148,10 @@ def end_reason(history: EventStore, job_id: int) -> str:
     return "the validators reached no result" if job.has_work else "nobody took part"
 
 
-def no_such_job(number: int) -> NoSuchJobError:
-    """Return the error for a number that belongs to neither a job nor a campaign."""
-    return NoSuchJobError(f"there is no campaign or job {number} on this chain", remedy="see: hydra-node job list")
+def no_such_job(number: int, *, may_be_lost: bool = False) -> NoSuchJobError:
+    """Return the error for a number that belongs to neither a job nor a campaign. It `may_be_lost` after a restore."""
+    chain = "this chain, whose host has restored an older backup" if may_be_lost else "this chain"
+    return NoSuchJobError(f"there is no campaign or job {number} on {chain}", remedy="see: hydra-node job list")
 
 
 def wrong_kind(number: int, actual: Kind) -> NoSuchJobError:
@@ -169,7 +170,7 @@ def wrong_kind(number: int, actual: Kind) -> NoSuchJobError:
 def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
     event = history.latest(kind, job_id=job_id)
     if event is None:
-        raise no_such_job(job_id)
+        raise no_such_job(job_id, may_be_lost=bool(history.rollbacks))
     return event
 
 

@@ -15,13 +15,12 @@ from hydra_node.chain.events.store import EventStore
 
 @dataclass(frozen=True, slots=True)
 class SubmissionSummary:
-    """A data submission. It must be revealed before the chain time `reveal_by`."""
+    """A data submission."""
 
     job_id: int
     contributor: str
     state: SubmissionState = SubmissionState.COMMITTED
     item_count: int = 0
-    reveal_by: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,9 +105,8 @@ def _campaign(state: Projection, event: ContractEvent) -> None:
         case events.CampaignOpened():
             state.campaigns[event.job_id] = event.terms
         case events.Committed():
-            reveal_by = event.timestamp + state.jobs[event.job_id].window
             state.submissions[event.submission_id] = SubmissionSummary(
-                event.job_id, event.contributor, item_count=event.item_count, reveal_by=reveal_by
+                event.job_id, event.contributor, item_count=event.item_count
             )
         case events.Revealed(submission_id=number):
             state.submissions[number] = replace(state.submissions[number], state=SubmissionState.REVEALED)

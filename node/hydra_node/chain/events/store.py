@@ -105,7 +105,7 @@ class EventStore(EventIndex):
         self._path = path
         self._finality = finality
         self._may_lag = may_lag or finality > 0
-        self._is_hosted = is_hosted
+        self.is_hosted = is_hosted
         self._depth = max(depth, finality)
         self._lock = threading.Lock()
         self._health = _Health.SOUND
@@ -179,7 +179,7 @@ class EventStore(EventIndex):
             return
         self._head = tip.number
         unchanged = self._last_unchanged(tip)
-        if self._is_hosted:
+        if self.is_hosted:
             rollbacks.record_if_rolled_back(self._db, self._log.block_hash, unchanged)
             self.rollbacks = rollbacks.read(self._db)
         # A block that is still canonical vouches for those below it.

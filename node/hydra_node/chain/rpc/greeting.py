@@ -23,7 +23,7 @@ INVITATION_SIZE = 16
 WELCOME = "hydra_welcome"
 """The JSON-RPC method that funds a new member, and returns the network's deployment."""
 STANDING = "hydra_standing"
-"""The JSON-RPC method that takes an account's address, and returns its `Standing`."""
+"""The JSON-RPC method that takes an account's address, and returns its `MemberStanding`."""
 CANCEL = "hydra_cancel"
 """The JSON-RPC method with which the host's owner cancels the job or campaign with a given number, whoever's it is."""
 
@@ -42,7 +42,7 @@ class Application(msgspec.Struct, frozen=True):
     signature: Annotated[bytes, Meta(min_length=65, max_length=65)]
 
 
-class Standing(msgspec.Struct, frozen=True):
+class MemberStanding(msgspec.Struct, frozen=True):
     """What a host says about one account. The names are the host's text, so check them before showing them.
 
     Attributes:

@@ -2,7 +2,7 @@
 
 An invitation takes a place when it is made, and a stranger when it commits. Places join only at the end, so the items
 that the budget covers on arrival are *guaranteed*: each that validators accept is paid, whatever others do later.
-A commitment leaves the queue if it is revoked before the campaign closes, or not revealed within a window.
+A commitment leaves the queue if it is revoked before the campaign closes, or not revealed in time.
 """
 
 from collections.abc import Sequence
@@ -20,8 +20,14 @@ _EXPIRIES_PER_TRANSACTION = 100
 
 
 def reveal_deadline(history: EventStore, commit: Committed) -> int:
-    """Return the chain time from which a commitment can no longer be revealed."""
-    return commit.timestamp + job_state(history, commit.job_id).window
+    """Return the chain time from which a commitment can no longer be revealed.
+
+    That is one window after the commitment. On a hosted network, it is no sooner than the campaign's close, because the
+    clock runs on while a contributor cannot reach the host.
+    """
+    job = job_state(history, commit.job_id)
+    one_window_later = commit.timestamp + job.window
+    return max(one_window_later, job.work_end) if history.is_hosted else one_window_later
 
 
 def has_place(history: EventStore, commit: Committed) -> bool:

@@ -2,9 +2,11 @@
 
 from dataclasses import dataclass
 
+from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.protocol.campaigns.queue import reveal_deadline
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import submission_bit
 from hydra_node.protocol.terms import finality_seconds
@@ -45,8 +47,10 @@ def statuses(session: Session) -> list[SubmissionStatus]:
     found = []
     for number, each in projection.submissions.items():
         if each.contributor == address:
-            state = submission_status(projection, number, now)
-            reveal_until = each.reveal_by if state == "committed" else None
+            (commit,) = client.history.find(Committed, submission_id=number)
+            reveal_by = reveal_deadline(client.history, commit)
+            state = submission_status(projection, number, is_late=now >= reveal_by)
+            reveal_until = reveal_by if state == "committed" else None
             claimed = projection.claimed.get((each.job_id, address), 0)
             is_pending = state in ("committed", "revealed")
             pay_at = expected_pay_at(client.history, each.job_id, now, finality) if is_pending else None
@@ -54,10 +58,10 @@ def statuses(session: Session) -> list[SubmissionStatus]:
     return found
 
 
-def submission_status(projection: Projection, submission: int, now: int) -> str:
-    """Return a submission's one-word status at chain time `now`."""
+def submission_status(projection: Projection, submission: int, *, is_late: bool) -> str:
+    """Return a submission's one-word status. It `is_late` once the deadline for its reveal has passed."""
     found = projection.submissions[submission]
-    is_overdue = found.state is SubmissionState.COMMITTED and now >= found.reveal_by
+    is_overdue = found.state is SubmissionState.COMMITTED and is_late
     if is_overdue or found.state is SubmissionState.EXPIRED:
         return "missed"
     result = projection.rewards.get(found.job_id)

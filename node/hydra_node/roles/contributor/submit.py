@@ -427,7 +427,7 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
 
 
 def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
-    """Reveal the final commitments that this account paid for, `after` this fraction of their time. Blocking."""
+    """Reveal the final commitments that this account paid for, `after` this fraction of a window. Blocking."""
     secrets = SecretStore(host.directory / "secrets")
     history = client.history
     closed = {each.submission_id for each in history.find(events.Revealed, job_id=campaign)}
@@ -436,7 +436,8 @@ def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0)
     due = {
         each.commitment: each.submission_id
         for each in history.find(events.Committed, final=True, job_id=campaign, payer=client.address)
-        if each.submission_id not in closed and after * window <= history.now - each.timestamp < window
+        if each.submission_id not in closed
+        and each.timestamp + after * window <= history.now < reveal_deadline(history, each)
     }
     if not due:
         return

@@ -14,7 +14,7 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import channel, greeting
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
-from hydra_node.chain.rpc.greeting import Application, GreetingReply, NotAMemberError, Standing
+from hydra_node.chain.rpc.greeting import Application, GreetingReply, MemberStanding, NotAMemberError
 from hydra_node.chain.rpc.hosted import HostAccess
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -104,7 +104,7 @@ def require_permission_to_sponsor(session: Session) -> None:
     if session.host_key is None:
         return
     try:
-        standing = msgspec.convert(session.reader.rpc.request(greeting.STANDING, session.address), Standing)
+        standing = msgspec.convert(session.reader.rpc.request(greeting.STANDING, session.address), MemberStanding)
     except msgspec.ValidationError:
         raise HydraError("the host has not said whether you may sponsor", remedy="tell the host") from None
     if standing.may_sponsor:

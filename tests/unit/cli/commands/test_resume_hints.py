@@ -110,10 +110,10 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
     ],
 )
 def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
-    held = Projection(submissions={9: SubmissionSummary(3, "0x", state, reveal_by=200)})
+    held = Projection(submissions={9: SubmissionSummary(3, "0x", state)})
     if penalties is not None:
         held.rewards[3] = Result(bytes(32), 0, last=True, penalties=penalties, evidence_cid="")
-    assert submission_status(held, 9, now) == word
+    assert submission_status(held, 9, is_late=now >= 200) == word
 
 
 @pytest.mark.parametrize(("name", "command"), [("tom", "--role trainer --wallet tom"), ("", "--role trainer")])
