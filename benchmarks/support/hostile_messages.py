@@ -320,7 +320,7 @@ async def host_answers(
 def crowded_json(size: int, values: int) -> list[bytes]:
     """Return JSON with as many values as fit in `size` bytes, and with the most `values` that a client parses."""
     most = values - 100
-    keys = b"{%s}" % b",".join(b'"%x":0' % number for number in range(most))
+    keys = b"{%s}" % b",".join(b'"%x":""' % number for number in range(most))
     numbers = json_list(b"9" * 4000, size - 5000)
     return [json_list(b"[]", size - 100), json_list(b"[]", most * 3 // 2), keys, b"[" * most, numbers]
 

@@ -8,6 +8,7 @@ from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
 from eth_abi.abi import encode, is_encodable
+from eth_hash.auto import keccak
 from eth_utils.abi import collapse_if_tuple, function_abi_to_4byte_selector
 from eth_utils.address import to_checksum_address
 
@@ -19,7 +20,14 @@ from hydra_node.errors import HydraError
 if TYPE_CHECKING:
     from web3 import Web3
 
-_checksummed = lru_cache(4096)(to_checksum_address)  # it takes longer than decoding the rest of an event
+
+@lru_cache(4096)
+def _checksummed(address: str) -> str:
+    """Return a lowercase address in the spelling of EIP-55. `to_checksum_address` would first validate it at length."""
+    digits = address.removeprefix("0x")
+    hashed = keccak(digits.encode()).hex()
+    letters = [digit.upper() if mark >= "8" else digit for digit, mark in zip(digits, hashed, strict=False)]
+    return "0x" + "".join(letters)
 
 
 @cache

@@ -3,10 +3,12 @@
 from collections.abc import Callable
 from typing import Any, ClassVar
 
+from eth_abi.exceptions import DecodingError
+from eth_utils.abi import collapse_if_tuple
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import load
-from hydra_node.chain.abi.codec import encode_call, from_abi, to_abi
+from hydra_node.chain.abi.codec import encode_call, from_abi, offline_web3
 from hydra_node.chain.abi.reverts import decode_revert, explaining_reverts, revert_data
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.client import Rpc
@@ -41,7 +43,6 @@ class Contract:
         self._sender = sender
         self._currency = currency  # for the amounts in reverts
         self._require_callable = require_callable
-        self._views: dict[str, Any] = {}
 
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
         """Encode a call by function name, for `Sender.send`."""
@@ -64,31 +65,27 @@ class Contract:
 
     def view(self, name: str, *args: Any) -> Any:
         """Return the result of a view function at the latest block. Raises `RevertedError`."""
-        from web3.exceptions import BadFunctionCallOutput
-
-        eth = self._rpc.w3.eth
-        if name not in self._views:
-            abi = load(self.NAME).function(name)
-            self._views[name] = eth.contract(to_checksum_address(self.address), abi=[abi]).functions[name]
-        function = self._views[name]
         title = f"{self.NAME}.{name}"
         self._require_callable(title)
-        outputs = function.abi["outputs"]
+        outputs = load(self.NAME).function(name)["outputs"]
+        call = {"to": to_checksum_address(self.address), "data": f"0x{encode_call(self.NAME, name, args).hex()}"}
         try:
-            result = function(*to_abi(function.abi["inputs"], args, name)).call()
+            # Not through web3.py's contracts, which take seconds for each megabyte that a host answers.
+            data = bytes.fromhex(self._rpc.request("eth_call", call, "latest")[2:])
+            result = offline_web3().codec.decode([collapse_if_tuple(each) for each in outputs], data)
         except RpcError as error:
-            data = revert_data(error)
-            if data is None:
+            reason = revert_data(error)
+            if reason is None:
                 raise
-            reverted = decode_revert(title, data, error.message)
+            reverted = decode_revert(title, reason, error.message)
             reverted.restate(self._currency())
             raise reverted from None
-        except BadFunctionCallOutput:
+        except DecodingError:
             remedy = "check that the deployment file belongs to this chain"
-            if eth.get_code(function.address):
+            if self._rpc.request("eth_getCode", call["to"], "latest") != "0x":
                 raise HydraError(f"cannot decode the return data of {title}", remedy=remedy) from None
             raise HydraError(f"there is no {self.NAME} at {self.address}", remedy=remedy) from None
-        return from_abi(outputs[0], result) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))
+        return from_abi(outputs[0], result[0]) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))
 
     def send(self, name: str, *args: Any, key: str | None = None) -> Receipt:
         """Send a transaction, at most once per idempotency `key`, and wait until it is mined. See `Sender.send`."""

@@ -165,7 +165,8 @@ def _parse_object(body: bytes, max_values: int) -> dict[str, Any]:
     if sum(map(body.count, (b",", b"[", b"{"))) > max_values:
         raise NoResponseError(f"the response exceeds {max_values} values")
     try:
-        parsed = json.loads(body.decode(errors="replace"))
+        # Long integers are slow to convert. A function in Python lets other threads run between two of them.
+        parsed = json.loads(body.decode(errors="replace"), parse_int=lambda digits: int(digits))  # noqa: PLW0108
     except (ValueError, RecursionError):
         return {}
     return parsed if isinstance(parsed, dict) else {}
