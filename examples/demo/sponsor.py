@@ -17,6 +17,7 @@ from examples.demo.participants import STEPS, Part, playing
 from hydra_node import CampaignRequest, JobRequest, PaymentOptions, ReadOptions, TrainingOptions, events
 
 WHITE = 16  # the value of the brightest pixel
+ITEMS = 1500
 PHASE_SECONDS = 600  # ample for any machine: `TimeWarp` skips the rest of a phase once everyone has acted
 
 
@@ -27,7 +28,13 @@ def main(
     as_json: program.AsJson = False,
 ) -> None:
     """Play the sponsor on the demo's network."""
-    client = open_client(as_json=as_json, on_event=import_torch_while_waiting)
+
+    def on_event(event: events.Event) -> None:
+        if event.kind == events.Topic.CAMPAIGN_CREATED and event.job:
+            client.campaign(event.job).invite(partner, max_items=ITEMS // 2)
+        import_torch_while_waiting(event)
+
+    client = open_client(as_json=as_json, on_event=on_event)
     parts = digits.write(folder, seed)
     program.print_event("before", results=summarize(train_alone(parts["own"], parts["test"])))
 
@@ -36,9 +43,8 @@ def main(
         reference=folder / "own.npz",
         columns=ReadOptions(scale=WHITE),
         wants=[f"class={digit}" for digit in digits.RARE],
-        invite=[partner],
         reward=1000,
-        items=1500,
+        items=ITEMS,
         validator_fee=60,
         commit_seconds=PHASE_SECONDS,
         window=PHASE_SECONDS,

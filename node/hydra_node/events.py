@@ -137,8 +137,8 @@ class Topic(StrEnum):
     MAY_ACCUSE = auto()  # details: bond_wei, command
     REPLAY_PLANNED = auto()  # details: stretches, workers
     REPLAYING = "progress"
-    VERIFIED = auto()  # details: first, stop, state, model
-    VERIFYING = auto()  # details: source, which is "initial", "saved", "kept" or "validator"
+    VERIFIED = auto()  # details: stop, state, model
+    VERIFYING = auto()  # details: source, which is "initial" or "saved"
     # Of `TokensMoved`
     APPEALED = auto()  # paid for a jury to repeat a round
     CLAIMED = auto()  # the reward for work or data has reached the wallet

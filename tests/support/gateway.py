@@ -51,10 +51,11 @@ class GatewayProcess:
         command = [
             *(sys.executable, "-m", "hydra_node", "gateway", "--json", "--wallet", self.name),
             *("--rpc", self.world.chain.rpc_url, "--deployment", str(self.world.folder / "deployment.json")),
-            *("--keystore", str(home / "keystore"), "--data-dir", str(home / "data")),
+            *("--data-dir", str(home / "data")),
             *("--web", f"127.0.0.1:{self.port}", "--public-url", self.url, *self.options),
         ]
         environment = {**os.environ, "HYDRA_HOME": str(home / "home"), "HYDRA_PASSWORD": PASSWORD}
+        environment["HYDRA_KEYSTORE"] = str(home / "keystore")
         with (home / "events.jsonl").open("wb") as out, (home / "errors.txt").open("ab") as err:
             self.process = subprocess.Popen(command, stdout=out, stderr=err, env=environment)
         for _ in range(TIMEOUT_MS // 100):
@@ -141,8 +142,9 @@ async def staked_nodes() -> AsyncIterator[list[TrainerProcess]]:
 async def start_staked(world: World, name: str, *arguments: str, module: str = "hydra_node") -> TrainerProcess:
     home = world.folder / name
     command = [
-        *("env", f"HYDRA_HOME={home / 'home'}", "OMP_NUM_THREADS=1", sys.executable, "-m", module, *arguments),
-        *("--json", "--yes", "--stake", f"{STAKE} wei", "--wallet", name, "--keystore", str(home / "keystore")),
+        *("env", f"HYDRA_HOME={home / 'home'}", f"HYDRA_KEYSTORE={home / 'keystore'}", "OMP_NUM_THREADS=1"),
+        *(sys.executable, "-m", module, *arguments),
+        *("--json", "--yes", "--stake", f"{STAKE} wei", "--wallet", name),
         *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
         *("--password-file", str(home / "password"), "--data-dir", str(home / "data")),
     ]

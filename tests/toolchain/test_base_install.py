@@ -74,7 +74,7 @@ def test_a_base_installation_is_small_and_earns_pay(tmp_path: Path) -> None:
         assert ada.token.balance_of(ada.address) == funds
 
         output_of(run_in(home, *job, *job_options, "--wallet", "sponsor", timeout=300))
-        trained = output_of(run(base, "stake-and-train", *as_ada, "--on-battery", "--json", home=home))
+        trained = output_of(run(base, "stake-and-train", *as_ada, "--json", home=home))
         events = [json.loads(line) for line in trained.splitlines()]
         assert sum(int(event["amount_wei"]) for event in events if event["event"] == "claimed") > 0
     finally:

@@ -33,7 +33,7 @@ def test_a_trainer_is_killed_returns_and_is_paid(linux: Path, join: Join, tmp_pa
     created = run_in(linux, *JOB, "--data", data, "--steps", "100", "--min-trainers", "2", timeout=300)
     assert created.returncode == 0, created.stderr
 
-    train = ("stake-and-train", "--stake", "400", "--on-battery", "--yes")
+    train = ("stake-and-train", "--stake", "400", "--yes")
     with trainer.killed_after(*train) as output:
         before: list[Event] = []
         while total(before, "step", "share") == 0:
@@ -58,7 +58,7 @@ def test_a_trainer_does_not_grow_from_job_to_job(linux: Path, join: Join, tmp_pa
     folder = WalletNode(Client(Config.load(home=user.home)).session).folder
     trainer = Watched("the trainer", user.home, folder, tmp_path / "watched", is_under_wine=True)
     launcher = (on_windows(WATCHER), on_windows(trainer.mailbox), "hydra_node")
-    train = ("stake-and-train", "--follow", "--stake", "400", "--on-battery", "--yes")
+    train = ("stake-and-train", "--follow", "--stake", "400", "--yes")
     with user.killed_after(*train, launcher=launcher) as output:
         threading.Thread(target=list, args=(output,), daemon=True).start()  # or a full pipe would block the trainer
         check_growth(sponsor, [trainer], tmp_path)

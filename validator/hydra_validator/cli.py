@@ -102,7 +102,7 @@ def score(
         output.details("submission", result)
         if show_items:
             output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
-    if dry_run.wants or scoring.new_classes:
+    if dry_run.wants:
         show_coverage(output, coverage)
 
 

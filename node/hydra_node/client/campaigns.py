@@ -43,7 +43,6 @@ class Campaign(Escrowed[Dataset]):
         *,
         columns: ReadOptions | None = None,
         invitation: str = "",
-        beyond_budget: bool = False,
         wait: bool = False,
     ) -> Submission:
         """Submit data from this client's wallet, which accepts the license and the consent statement, and pays a bond.
@@ -55,8 +54,6 @@ class Campaign(Escrowed[Dataset]):
             data: A file, folder, DataFrame or `datasets.Dataset` with items like the campaign's reference.
             columns: Which of its columns are which, if their names differ from the reference's.
             invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
-            beyond_budget: Whether to submit even if the budget does not cover all items. The others are paid and kept
-                only as far as earlier contributors leave something.
             wait: Whether to return only once the data is scored and paid.
 
         Raises:
@@ -66,9 +63,7 @@ class Campaign(Escrowed[Dataset]):
             raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
         source = Path(data) if isinstance(data, str | PathLike) else to_frame(data)
         reading = columns or ReadOptions()
-        number = workflow.submit(
-            self._session, self.number, source, reading, invitation=invitation, beyond_budget=beyond_budget, wait=wait
-        )
+        number = workflow.submit(self._session, self.number, source, reading, invitation=invitation, wait=wait)
         return Submission(self._session, number)
 
     def invite(

@@ -73,30 +73,20 @@ class Job(Escrowed["Job"]):
 
         load_into(self._session, self.number, model)
 
-    def verify(
-        self,
-        first: int = 0,
-        stop: int | None = None,
-        *,
-        accuse: bool = False,
-        threads: int | None = None,
-        ray: str = "",
-    ) -> bool:
+    def verify(self, *, accuse: bool = False, threads: int | None = None, ray: str = "") -> bool:
         """Replay the certified steps, and return whether they are true and lead to the model.
 
         This repeats all of the job's computation, in parallel between the checkpoints that this machine has kept.
         Another call resumes it.
 
         Args:
-            first: The first step to replay, counted from 0.
-            stop: The step before which to stop. Default: the job's end.
             accuse: Whether to accuse a false step on chain, for a bond. Only this needs a wallet.
             threads: CPU threads that compute on this machine. Default: all.
             ray: Address of a trusted Ray cluster to replay on, such as "auto".
         """
         from hydra_node.roles.verifier import verify_job
 
-        return verify_job(self._session, self.number, first, stop, accuse=accuse, threads=threads, ray=ray)
+        return verify_job(self._session, self.number, accuse=accuse, threads=threads, ray=ray)
 
     def leave(self) -> None:
         """Leave the job as a trainer. Before training begins, this frees the stake; afterward, it is final."""

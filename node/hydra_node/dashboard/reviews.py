@@ -34,8 +34,6 @@ KEY_HEADER = "X-Review-Key"
 class _Action(StrEnum):
     DROP = auto()
     RESTORE = auto()
-    INVITE = auto()
-    UNINVITE = auto()
 
 
 class _Change(msgspec.Struct, forbid_unknown_fields=True):
@@ -117,10 +115,6 @@ def _apply(review: Review, change: _Change) -> None:
             review.drop(change.submission, change.items)
         case _Action.RESTORE:
             review.restore(change.submission, change.items)
-        case _Action.INVITE:
-            review.invite(change.submission)
-        case _Action.UNINVITE:
-            review.uninvite(change.submission)
 
 
 def _submission(submission: ReviewedSubmission) -> dict[str, Any]:

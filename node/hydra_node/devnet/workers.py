@@ -67,8 +67,8 @@ class _Worker:
             "-m", *self.arguments, "--stake", HYDRA_TOKEN.format(STAKE, "exact"), "--yes", "--json"
         )
         password = {"HYDRA_PASSWORD_FILE": str(self.home / "password")}
-        priority = {"HYDRA_PRIORITY": "normal"}  # the user is waiting for these trainers
-        environment = services.environment_for(self.home) | network | password | priority
+        limits = {"HYDRA_PRIORITY": "normal", "HYDRA_ON_BATTERY": "yes"}  # the user is waiting for these trainers
+        environment = services.environment_for(self.home) | network | password | limits
         child = supervisor.start(f"the devnet's {self.home.name}", command, self.home / "log", environment=environment)
         supervisor.PidFile(child.identity, network).save(self.home / _RECORD)
         return child
@@ -133,7 +133,7 @@ def stopped_addresses(directory: Path) -> frozenset[str]:
 def _workers(directory: Path, trainers: int) -> list[_Worker]:
     # A job's committee is drawn from earlier stake, so the validator is not ready before it has staked.
     workers = [_Worker(directory / "workers" / "validator", Role.VALIDATOR, ("hydra_validator", "run"), "staked")]
-    train = ("hydra_node", "stake-and-train", "--follow", "--on-battery")
+    train = ("hydra_node", "stake-and-train", "--follow")
     for number in range(1, trainers + 1):
         workers.append(_Worker(directory / "workers" / f"trainer-{number}", Role.TRAINER, train, "trainer_started"))
     return workers

@@ -29,7 +29,7 @@ from hydra_node.gateway.server import Admits, Gateway, is_loopback, link, load_c
 from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
-from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
+from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import BannedError
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -75,8 +75,6 @@ class GatewayOptions(Options):
     """Percentage of the browsers' pay to keep."""
     check_rate: Annotated[float, Meta(ge=0, le=1)] = 0.05
     """Fraction of the browsers' results to recompute."""
-    min_payout: Amount = ""
-    """Smallest pay to transfer. Default: 0.001 tokens."""
     public_rpc: str = ""
     """JSON-RPC URL that anyone may see, with which visitors' wallets add the chain."""
 
@@ -108,7 +106,7 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
     chain = session.connect(signing=True, daemon=True)
     _check_numbers(chain, options)
     budget = _relay_budget(options, chain.currency)
-    least = _min_payout(options, chain.currency)
+    least = chain.currency.at_least(MIN_PAYOUT)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
     trains = bool(stake or options.job)
     terms = ComputeOptions(round(100 * options.commission), options.check_rate)
@@ -191,7 +189,3 @@ def _check_numbers(chain: ChainClient, options: GatewayOptions) -> None:
             require_job(chain, number, Kind.CAMPAIGN)
     if options.job and options.job <= chain.escrow.job_count():
         require_job(chain, options.job, Kind.TRAINING)
-
-
-def _min_payout(options: GatewayOptions, currency: Currency) -> int:
-    return positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)

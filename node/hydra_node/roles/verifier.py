@@ -91,35 +91,35 @@ class JobVerification:
     cluster: RayConnection | None = None
     may_accuse: bool = False
 
-    async def run(self, first: int, stop: int | None) -> bool:
-        """Verify the steps from `first` to before `stop`, by default the last, and return whether all is true."""
+    async def run(self) -> bool:
+        """Verify every certified step, and return whether all is true."""
         # Validators can fetch evidence only from a running node.
         peer = self.node.shared(self.client) if self.may_accuse else self.node.guest(self.client)
         async with peer as host:
             with settlements.fetching_result(self.client.history, self.number, f"part of job {self.number}"):
                 try:
                     with JobSandbox() as sandbox:
-                        is_true = await self._verify(host, sandbox, first, stop)
+                        is_true = await self._verify(host, sandbox)
                 except (InvalidStepError, InvalidEvidenceError) as error:
                     self._blame_committee(error.what)
                     is_true = False
             await asyncio.to_thread(tags.discard, host.store, lambda name: name.startswith(f"verify/{self.number}/"))
         return is_true
 
-    async def _verify(self, host: Host, sandbox: JobSandbox, first: int, stop: int | None) -> bool:
+    async def _verify(self, host: Host, sandbox: JobSandbox) -> bool:
         self.report(Busy("waiting for the job's model and data"))
         checkpoints = [StateFile(step, step, self.kept.path(step)) for step in self.kept.steps() if step > 0]
         threads = 1 if checkpoints else self.threads  # a guess, which usually saves loading the job again
         certified = await asyncio.to_thread(CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, threads)
         result = await asyncio.to_thread(self._latest_result, host)
-        stop = self._end_of_range(certified, result, first, stop)
+        stop = self._step_count(certified, result)
         spec = certified.spec
         # A faulty machine would find true steps false, and lose its bond.
         await asyncio.to_thread(check_first_gradient, certified.model, certified.samples, spec.first_gradient)
 
         saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
         files = [*checkpoints, *saved.files()]
-        start = await self._start(host, certified, files, first, stop)
+        start = await self._start(certified, files, stop)
         planned = await asyncio.to_thread(stretches.plan, certified, start, stop, files)
         with if_interrupted(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
@@ -141,17 +141,16 @@ class JobVerification:
             await self._handle_false_step(host, false_step, progress.state, checkpoint)
             return False
 
-        has_model = bool(result.model) and result.steps == stop
-        if has_model:
+        if result.model:
             await asyncio.to_thread(verification.check_model, certified, result.model, progress.state)
-        self._report_success(progress, result.model if has_model else None)
+        self._report_success(progress, result.model or None)
         return True
 
     def _latest_result(self, host: Host) -> SettlementDocument:
         rounds = settlements.settled_rounds(self.client.history, self.number)
         return settlements.read(host.ipfs, rounds[-1]) if rounds else SettlementDocument([])
 
-    def _end_of_range(self, certified: CertifiedJob, result: SettlementDocument, first: int, stop: int | None) -> int:
+    def _step_count(self, certified: CertifiedJob, result: SettlementDocument) -> int:
         """Return where to stop. A closing round may leave certified steps out of the model, and so does this."""
         if result.steps > certified.head.step:
             raise InvalidEvidenceError(f"the result pays for {result.steps:,} steps, more than are certified")
@@ -160,28 +159,13 @@ class JobVerification:
             raise HydraError(
                 f"job {self.number} has no certified step", remedy=f"see: hydra-node job show {self.number}"
             )
-        if stop is None:
-            stop = last
-        if not first < stop <= last:
-            raise InvalidOptionError(f"job {self.number} has {last:,} certified steps", expected=f"--steps in 0:{last}")
-        return stop
+        return last
 
-    async def _start(
-        self, host: Host, certified: CertifiedJob, files: list[StateFile], first: int, stop: int
-    ) -> VerifiedState:
-        """Return the nearest state from which the range can be reached, and say where it came from."""
-        usable = [file for file in files if file.since <= first and file.step <= stop]
+    async def _start(self, certified: CertifiedJob, files: list[StateFile], stop: int) -> VerifiedState:
+        """Return the latest state that an earlier run has reached from the initial weights, or else those weights."""
+        usable = [file for file in files if file.since == 0 and file.step <= stop]
         progress = await asyncio.to_thread(certified.latest_state, usable)
         source, origin = "saved", "the state that an earlier run saved"
-        if progress is not None and progress.since == progress.state.step:
-            source, origin = "kept", "a kept checkpoint, which has the certified digest"
-        nearer = range(progress.state.step + 1 if progress else 1, first + 1)
-        if nearer:
-            self.report(Busy("waiting for a state from the validators"))
-            state = await verification.download_nearest(host, self.client, certified, nearer, self.node.folder)
-            if state is not None:
-                progress = VerifiedState(state.step, state)
-                source, origin = "validator", "a validator's state, which has the certified digest"
         if progress is None:
             progress = VerifiedState(0, await asyncio.to_thread(TrainState.initial, certified.model.program))
             source, origin = "initial", "the initial weights"
@@ -230,10 +214,10 @@ class JobVerification:
     def _report_success(self, progress: VerifiedState, model: str | None) -> None:
         stop = progress.state.step
         digest = progress.state.digest().hex()
-        text = f"steps {progress.since:,} to {stop - 1:,} are true, and lead to the state {digest}"
+        text = f"steps 0 to {stop - 1:,} are true, and lead to the state {digest}"
         if model:
             text += f"\nthe published model {model} holds these parameters"
-        self._tell(Topic.VERIFIED, text, first=progress.since, stop=stop, state=digest, model=model)
+        self._tell(Topic.VERIFIED, text, stop=stop, state=digest, model=model)
 
     def _blame_committee(self, fault: str) -> None:
         text = (
@@ -249,8 +233,8 @@ class JobVerification:
         offenses = "; ".join(f"{wallet} {offense}" for wallet, offense in culprits.items())
         text = f"FAILED: step {state.step:,} is false: {offenses}"
         if checkpoint is not None:
-            model = f"job:{self.number}@{checkpoint}"
-            text += f"\nto continue from the last true kept checkpoint, create a job with --model {model}"
+            export = f"hydra-node job export {self.number} --step {checkpoint} --out FOLDER"
+            text += f"\na new job can continue from the last true kept checkpoint: {export}"
         self._tell(Topic.FALSE_STEP, text, step=state.step, culprits=culprits, checkpoint=checkpoint)
 
         at_stake = await asyncio.to_thread(self._stake_of, list(culprits))
@@ -260,7 +244,7 @@ class JobVerification:
             await self._accuse(host, false_step, state)
         else:
             bond = await asyncio.to_thread(self.client.training.bond_of, self.number)
-            command = f"hydra-node job verify {self.number} --steps {state.step}:{state.step + 1} --accuse"
+            command = f"hydra-node job verify {self.number} --accuse"
             text = f"to accuse it for a bond of {self.client.currency.format(bond, 'up')}, run: {command}"
             self._tell(Topic.MAY_ACCUSE, text, bond_wei=bond, command=command)
 
@@ -306,18 +290,14 @@ class JobVerification:
 
 def last_true_checkpoint(certified: CertifiedJob, checkpoints: list[StateFile], progress: VerifiedState) -> int | None:
     """Return the optimizer step of the last intact checkpoint that a replay has proved true, if any. Blocking."""
-    if progress.since > 0:  # an earlier step may be false too
-        return None
     latest = certified.latest_state([file for file in checkpoints if file.step <= progress.state.step])
     if latest is None:
         return None
     return latest.state.step * certified.spec.inner_steps
 
 
-def verify_job(
-    session: Session, number: int, first: int, stop: int | None, *, accuse: bool, threads: int | None, ray: str
-) -> bool:
-    """Replay a job's steps from `first` to before `stop`, and return whether they are true. See `Job.verify`."""
+def verify_job(session: Session, number: int, *, accuse: bool, threads: int | None, ray: str) -> bool:
+    """Replay a job's certified steps, and return whether they are true. See `Job.verify`."""
     if threads is not None and threads < 1:
         raise InvalidOptionError(f"invalid --threads {threads}", expected="at least 1")
     client = session.signer if accuse else session.reader
@@ -334,6 +314,6 @@ def verify_job(
 
     async def replay(report: Listener) -> bool:
         job = JobVerification(WalletNode(session), client, number, report, kept, thread_count, cluster, accuse)
-        return await job.run(first, stop)
+        return await job.run()
 
     return session.run(replay)

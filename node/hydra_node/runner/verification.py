@@ -5,8 +5,6 @@ run that arrives at the certified digest proves that the model is the one that t
 divides such a run into the tasks that are defined here.
 """
 
-import asyncio
-import contextlib
 import logging
 import re
 import time
@@ -29,10 +27,9 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import checkpoint_limit, load_spec, pin_inputs, swarm_id
-from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
+from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import (
     InvalidEvidenceError,
     InvalidStepError,
@@ -42,12 +39,9 @@ from hydra_node.protocol.jobs.segments import (
     read_evidence,
 )
 from hydra_node.runner.accusations import Charge
-from hydra_node.runner.journal import Journal, PeerJournals, protocol_of
 from hydra_node.runner.replay import Offense, replay, sampler_after
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system import filesystem
-
-POLL_SECONDS = 5.0  # for validators to say which states they have
 
 _SAVED_NAME = re.compile(r"steps-([0-9]{1,10})-([0-9]{1,10})")
 _log = logging.getLogger(__name__)
@@ -253,32 +247,3 @@ def check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
         raise InvalidEvidenceError(f"the published model {cid} is invalid: {error.what}") from error
     if raw(published) != raw(state.parameters):
         raise InvalidEvidenceError(f"the published model {cid} does not hold the parameters that the steps lead to")
-
-
-async def download_nearest(
-    host: Host, client: ChainClient, certified: CertifiedJob, steps: range, folder: Path
-) -> TrainState | None:
-    """Return the latest state among `steps` that a validator still serves, checked against its certified digest.
-
-    Args:
-        host: The peer that asks.
-        client: Names the job's committee.
-        certified: The job.
-        steps: The numbers of completed steps that are of use, from 1 on.
-        folder: An existing folder with room for two states.
-    """
-    program = certified.model.program
-    sources = PeerJournals(host, protocol_of(swarm_id(client, certified.job_id, 0)), certified.spec)
-    validators = committee_peers(client, certified.job_id).values()
-    with contextlib.suppress(TimeoutError):  # those that have answered will do
-        async with asyncio.timeout(POLL_SECONDS):
-            await asyncio.gather(*(sources.poll(peer) for peer in validators))
-    offered = {step for status in sources.statuses.values() for step in status.states if step in steps}
-    with filesystem.scratch_folder("download-", folder) as scratch:
-        journal = Journal(scratch / "journal")
-        for step in sorted(offered, reverse=True):
-            digest = await asyncio.to_thread(certified.state_digest, step)
-            state = await sources.download_state(program, step, digest, journal)
-            if state is not None:
-                return state
-    return None

@@ -37,7 +37,7 @@ class Config(Options):
     """Name of the wallet. Default: the only one, or else "me"."""
     password_file: Path | None = None
     """File with the wallet's password."""
-    keystore: Path | None = None
+    keystore: Annotated[Path | None, NO_FLAG] = None
     """Directory of the wallets. Default: "keystore" in Hydra's home."""
     rpc: str = field(default="", repr=False)  # it may contain an API key
     """JSON-RPC URL of the chain, or several separated by commas. Default: the devnet's."""
@@ -56,7 +56,7 @@ class Config(Options):
 
     A network that was joined by a link uses a subdirectory of its own.
     """
-    ipfs_api: str = ""
+    ipfs_api: Annotated[str, NO_FLAG] = ""
     """Multiaddr of a Kubo daemon's RPC API to bridge to."""
     max_fee: Annotated[str, NO_FLAG] = ""
     """Maximum fee of one transaction. Votes and reveals may cost ten times that. Default: "0.02 ETH"."""

@@ -102,15 +102,13 @@ def test_decisions_outlast_the_page(page: Page) -> None:
     flagged.get_by_text("Show the content").click()
     expect(page.get_by_text(REQUESTS[1][0])).to_be_visible()
     flagged.get_by_role("button", name="Keep").click()
-    page.get_by_role("button", name="Invite next time").click()
-    page.get_by_text("will be invited").wait_for()
+    expect(flagged).to_contain_text("kept")
 
     page.get_by_role("link", name="All submissions").click()
     page.locator("tr", has_text="contradicts the reference").get_by_role("button", name="Drop all").click()
     page.get_by_role("button", name="Undo drop").wait_for()
     visit(page, "1")
     expect(page.locator("#review .value")).to_have_text(["6", "0", "1", "28", "5"])
-    expect(page.locator("tr", has_text="No. 1")).to_contain_text("will be invited")
     check_looks(page, "submissions")
 
 

@@ -21,6 +21,7 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.actions import open_job
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.session import config
 from tests.support.chain.committee import JOB, skip_time
 from tests.support.commands import Command, client_of, run_in, save, stored_digits
 from tests.support.paths import ROOT
@@ -449,8 +450,8 @@ def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_pa
 
 
 UNUSABLE = {
-    "wallet": ["wallet", "new", "ada", "--keystore"],
-    "node": ["volunteer", "start", "--no-train", "--foreground", "--data-dir"],
+    "wallet": ("keystore", "wallet new ada"),
+    "node": ("data_dir", "volunteer start --no-train --foreground"),
 }
 
 
@@ -459,7 +460,9 @@ UNUSABLE = {
 def test_unusable_directory_is_reported(tmp_path: Path, kind: str, where: str) -> None:
     (tmp_path / "file").write_text("")
     folder = tmp_path / "file" / "sub" if where == "below a file" else Path("/proc/hydra")
-    assert_error(run_in(tmp_path / "home", *UNUSABLE[kind], str(folder)), str(folder))
+    setting, command = UNUSABLE[kind]
+    config.update({setting: str(folder)}, tmp_path / "home")
+    assert_error(run_in(tmp_path / "home", *command.split()), str(folder))
 
 
 def test_corrupt_keystore_is_reported(tmp_path: Path) -> None:
@@ -478,7 +481,8 @@ def test_only_wallet_is_the_default(tmp_path: Path) -> None:
     assert_error(run_in(tmp_path, "balance"), "'me'", "--wallet bob", "hydra-node config set wallet bob")
     (tmp_path / "other").mkdir()
     (tmp_path / "keystore" / "tom.json").rename(tmp_path / "other" / "tom.json")
-    assert_error(run_in(tmp_path, "balance", "--keystore", str(tmp_path / "other")), "no network is configured")
+    config.update({"keystore": str(tmp_path / "other")}, tmp_path)
+    assert_error(run_in(tmp_path, "balance"), "no network is configured")
     assert_error(run_in(tmp_path, "balance", "--wallet", "me"), "'me'")
 
 

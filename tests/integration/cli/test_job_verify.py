@@ -15,7 +15,6 @@ from hydra_node.chain.bindings.events import Accused, AccuserRewarded
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.pace import MAX_SEGMENT_STEPS
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.runner import stretches, verification
 from hydra_node.runner.sandbox import JobSandbox
@@ -74,7 +73,7 @@ async def test_a_stranger_reproduces_a_job_of_unequal_trainers_with_a_kill(tmp_p
 
         cluster.client.history.refresh()
         verdict = second_run.last("verified")
-        assert (verdict["first"], verdict["stop"]) == (0, STEPS)
+        assert verdict["stop"] == STEPS
         assert verdict["state"] == head_of(cluster.client.history, 1).state.hex()
         assert verdict["model"] == cluster[SPONSOR].last("model_pinned")["cid"]
 
@@ -100,18 +99,14 @@ async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> No
     trainers = [Node("ann"), Node("eve", attack=f"bit-flip@{FIRST_FALSE_STEP}")]
     async with Cluster.start(tmp_path, trainers, [Node("validator")], others=["accuser"]) as cluster:
         await open_job(cluster, "--steps=100000", audit_rate=0)
-        await wait_for_head(cluster, MAX_SEGMENT_STEPS + 1)  # past the first checkpoint of the validator
-        for trainer in trainers:  # so that the validator keeps its states
+        await wait_for_head(cluster, FIRST_FALSE_STEP + 1)
+        for trainer in trainers:  # so that the job stays open
             await cluster[trainer.name].stop()
             cluster.may_fail.add(trainer.name)
-        cluster.client.history.refresh()
-        head, eve = head_of(cluster.client.history, 1).step, cluster.addresses["eve"]
+        eve = cluster.addresses["eve"]
 
-        latest = await run_verifier(cluster, Node("stranger"), f"--steps={head - 1}:{head}", status=1)
-        assert latest.last("verifying")["source"] == "validator"
-        honest_part = await run_verifier(cluster, Node("accuser"), f"--steps=10:{FIRST_FALSE_STEP}")
-        assert honest_part.last("verified")["stop"] == FIRST_FALSE_STEP
         whole = await run_verifier(cluster, Node("accuser"), status=1)
+        cluster.client.history.refresh()
         assert whole.last("false_step")["step"] == FIRST_FALSE_STEP
         assert whole.last("false_step")["culprits"] == {eve: "signed a false gradient"}
         assert not cluster.client.history.find(Accused)

@@ -82,16 +82,16 @@ async def test_two_nodes_verify_a_job_outlast_a_kill_and_find_a_false_step(tmp_p
 
 async def check_that_a_killed_worker_costs_only_time(cluster: Cluster, ray: ray_nodes.RayNodes) -> None:
     node = Node("driver", env=ray.environment)
-    driver = await start_verifier(cluster, node, f"--ray={ray.address}", f"--steps=:{FALSE_STEP}")
+    driver = await start_verifier(cluster, node, f"--ray={ray.address}")
     await cluster.until(lambda: driver.last("progress") or not driver.running, "the first step")
     assert driver.running, driver.child.failure("the first step")
     ray.replay_workers()[0].kill()
     await cluster.exits("driver")
 
-    assert driver.process.returncode == 0, driver.child.failure("its verdict")
-    planned, verdict = driver.last("replay_planned"), driver.last("verified")
+    assert driver.process.returncode == 1, driver.child.failure("its verdict")
+    planned, verdict = driver.last("replay_planned"), driver.last("false_step")
     assert (planned["stretches"], planned["workers"]) == (5, 2)
-    assert (verdict["first"], verdict["stop"]) == (0, FALSE_STEP)
+    assert (verdict["step"], verdict["checkpoint"]) == (FALSE_STEP, KEPT_STEPS[-1])
     log = log_of(cluster, "driver")
     assert "its process died" in log and "no worker is left" not in log
 

@@ -8,9 +8,12 @@ from tests.support.commands import Command, started, until
 
 
 @pytest.mark.slow
-def test_missing_gas_and_stake_are_reported_before_any_job(home: Path, hydra: Command, tmp_path: Path) -> None:
-    assert hydra("wallet", "new", "broke", "--keystore", str(tmp_path)).returncode == 0
-    with started(home, "stake-and-train", "--wallet", "broke", "--keystore", str(tmp_path)) as trainer:
+def test_missing_gas_and_stake_are_reported_before_any_job(
+    home: Path, hydra: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HYDRA_KEYSTORE", str(tmp_path))
+    assert hydra("wallet", "new", "broke").returncode == 0
+    with started(home, "stake-and-train", "--wallet", "broke") as trainer:
         until(trainer.stdout, "trainer_started")
         trainer.kill()
         _, warnings = trainer.communicate()

@@ -20,7 +20,7 @@ from tests.support.growth import WATCHER, Watched, check_growth, tiny_job
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
 COMMANDS = {
     "validator": ("hydra_validator", "run", "--stake", "900"),
-    "trainer": ("hydra_node", "stake-and-train", "--follow", "--stake", "900", "--on-battery"),
+    "trainer": ("hydra_node", "stake-and-train", "--follow", "--stake", "900"),
 }
 
 
@@ -46,7 +46,7 @@ def test_a_job_without_trainers_keeps_no_sandbox_of_a_validator(
         job = sponsor.create_job(tiny_job(save(tmp_path / "digits.npz", 0, 200), seed=0))
         # For several seconds, since none runs between the trial and the first use either.
         assert supervisor.poll(lambda: not supervisor.poll(sandboxes, 5), 180)
-        tom.train(job.number, stake=900, on_battery=True).wait(600)
+        tom.train(job.number, stake=900).wait(600)
         assert job.status().state == "settled"
 
 

@@ -62,16 +62,16 @@ async def test_validators_agree_on_invited_and_uninvited_lots(world: World) -> N
             columns=ReadOptions(scale=16),
             items=190,
             max_items=60,
-            invite=[partner.address],
         )
         campaign = await asyncio.to_thread(sponsor.create_campaign, request)
+        campaign.invite(partner.address, max_items=95)
         async with asyncio.TaskGroup() as group:
             group.create_task(submit(stranger, 300, 40))
             await committed(1)
             with pytest.raises(HydraError, match="covers 55 more items, not 56"):
                 campaign.invite(max_items=56)
             link = campaign.invite(max_items=40).link
-            with pytest.raises(HydraError, match="covers 15 more items, not 16"):
+            with pytest.raises(HydraError, match="room for 15 more items, not for 16"):
                 await submit(stranger, 600, 16)
             revoked = campaign.invite()
             campaign.revoke_invitation(revoked.key)

@@ -73,9 +73,10 @@ async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: W
         for validator in [world.validator(name, str(host.address)) for name in VALIDATORS]:
             await validator.wait_for("staked")
         sponsor, ana, ben, stranger = (client_of(world, name, host) for name in PEOPLE)
-        invited = [ana.address, ben.address]
-        request = CampaignRequest(reference=reference, prompts=posted, reward=200, invite=invited)
+        request = CampaignRequest(reference=reference, prompts=posted, reward=200)
         campaign = await asyncio.to_thread(sponsor.create_campaign, request)
+        for invited in (ana, ben):
+            campaign.invite(invited.address, max_items=50)
         with pytest.raises(HydraError, match="invitation only"):
             await fill_in(stranger, "refused", 4)
         answered = await fill_in(ana, "first", 4)

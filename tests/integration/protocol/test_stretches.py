@@ -164,4 +164,3 @@ async def test_a_sandboxed_worker_leads_to_the_last_true_checkpoint(
     assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 2 * 13  # in optimizer steps
     job.kept.path(13).write_bytes(b"damaged")
     assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 2 * 8
-    assert last_true_checkpoint(job.certified, job.checkpoints(), replace(progress, since=5)) is None

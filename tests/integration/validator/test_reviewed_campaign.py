@@ -72,13 +72,7 @@ def review_and_invite(config: Config, request: CampaignRequest) -> None:
         cautious = Client(config, confirm=lambda _: False)
         cautious.create_job(JobRequest(model="mlp", data=campaign.wait(), reward=1))
 
-    review.invite(1)
     assert sponsor.create_campaign(request).number == 1
-    assert sponsor.create_campaign(replace(request, request_id="next")).number == 2
-    assert (
-        f"marked in a review: {submission.contributor}" in "\n".join(map(str, told)).partition("campaign 2 is open")[0]
-    )
-    assert not review.submissions()[0].invite_next
 
 
 async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

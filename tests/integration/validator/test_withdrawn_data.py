@@ -93,7 +93,6 @@ async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypa
         max_items=100,
         license_name=LICENSE,
         consent=CONSENT,
-        invite=[world.client(name).address for name in ("ada", "eve")],
         window=900,
     )
     async with Host.start(world.folder / "peer") as host:
@@ -101,6 +100,8 @@ async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypa
             validator = world.validator("validator", str(host.address))
             await validator.wait_for("staked")
             campaign = await asyncio.to_thread(Client(config_of("sponsor")).create_campaign, request)
+            for name in ("ada", "eve"):
+                await asyncio.to_thread(campaign.invite, world.client(name).address, max_items=133)
             _, flipped = await asyncio.gather(
                 asyncio.to_thread(submit, "ada", 40), asyncio.to_thread(submit, "eve", 41)
             )

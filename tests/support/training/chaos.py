@@ -40,7 +40,6 @@ class Trainer:
             "--stake": f"{STAKE // HYDRA} HYDRA",
             "--rpc": world.rpc_url,
             "--deployment": str(world.deployment),
-            "--keystore": str(folder / "keystore"),
             "--password-file": str(folder / "password"),
             "--data-dir": str(folder),
             "--bootstrap": str(world.host.address),
@@ -48,7 +47,7 @@ class Trainer:
         }
         words = [word for pair in options.items() if pair[0] not in arguments for word in pair]
         command = [sys.executable, "-m", "hydra_node", "stake-and-train", "--wallet", "me", "--yes", "--json", *words]
-        self.processes.append(await run([*command, *arguments], folder))
+        self.processes.append(await run(["env", f"HYDRA_KEYSTORE={folder / 'keystore'}", *command, *arguments], folder))
         world.trainers.append(self.processes[-1])
 
     async def wait_for_step(self) -> None:

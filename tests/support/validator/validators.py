@@ -130,13 +130,13 @@ class ValidatorProcess:
             "bootstrap": self.bootstrap,
             "rpc": self.world.chain.rpc_url,
             "deployment": self.world.folder / "deployment.json",
-            "keystore": home / "keystore",
             "wallet": self.name,
             "password_file": home / "password",
             "data_dir": home / "data",
         }
         options = with_defaults(self.options, f"--stake={300 * HYDRA} wei")
         environment = {**os.environ, "HYDRA_HOME": str(home / "home"), "OMP_NUM_THREADS": "1"}
+        environment["HYDRA_KEYSTORE"] = str(home / "keystore")
         if self.attack:
             command = [sys.executable, "-m", "examples.demo.adversaries.validator", self.attack, "--json", *options]
             environment |= {f"HYDRA_{name.upper()}": str(value) for name, value in settings.items()}

@@ -40,10 +40,10 @@ def test_equal_values_get_one_form() -> None:
     unusual: Any = {
         "items": np.int64(20),
         "invited_only": np.True_,
-        "new_classes": "cat",
+        "wants": "class=cat",
         "languages": {"sw", "de", "fr"},
     }
-    plain: Any = {"items": 20, "invited_only": True, "new_classes": ["cat"], "languages": ["de", "fr", "sw"]}
+    plain: Any = {"items": 20, "invited_only": True, "wants": ["class=cat"], "languages": ["de", "fr", "sw"]}
     first = CampaignRequest(reference="a", reward=5, **unusual)
     assert repr(first) == repr(CampaignRequest(reference="a", reward="5", **plain))
 

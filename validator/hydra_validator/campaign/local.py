@@ -62,16 +62,16 @@ class LocalCampaign:
     prompts: Prompts | None = None
 
     @classmethod
-    def from_table(cls, table: Table, *, new_classes: Sequence[str] = (), wants: Sequence[str] = ()) -> Self:
+    def from_table(cls, table: Table, *, wants: Sequence[str] = ()) -> Self:
         """Read a reference set as `campaign create` does. Raises InvalidDataError."""
-        view = RowView(infer_columns(table, new_classes=new_classes, wants=wants))
+        view = RowView(infer_columns(table, wants=wants))
         return cls(view, [item for _, item in complete_items(table, view)])
 
     @classmethod
     def open(cls, session: Session, reference: str, columns: ReadOptions, options: ScoringOptions) -> Self:
         """Read the reference, the prompts and the wanted groups that a sponsor names. Raises HydraError."""
         with datasets.scan(session, names.resolve(session, reference), columns, publishes=False) as table:
-            campaign = cls.from_table(table, new_classes=options.new_classes, wants=options.wants)
+            campaign = cls.from_table(table, wants=options.wants)
         if options.has_prompts:
             source = names.resolve(session, options.prompts)
             prompts = open_prompts(session, source, columns, campaign.view, campaign.reference, publishes=False)

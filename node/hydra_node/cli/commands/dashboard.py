@@ -37,7 +37,7 @@ def dashboard(
     config = replace(client.config, wallet="dashboard")  # its node belongs to no wallet, and it shows them all
     keystores = []
     if demo is not None:
-        reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
+        reject_conflicts(context, "--demo", "rpc", "deployment", "bootstrap")
         running = network_file.read(demo)
         if running is None:
             raise NoNetworkError(f"no demo is running in {demo}", remedy="start one: make demo")

@@ -49,9 +49,6 @@ def submit(
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=(*COLUMN_MAPPING, "personal_data"))],
     invitation: InvitationOption = None,
-    beyond_budget: Annotated[
-        bool, typer.Option("--beyond-budget", help="Also submit items whose pay is not guaranteed.")
-    ] = False,
     wait: Annotated[bool, typer.Option(help="Also wait for the score and the pay.")] = False,
     client: Client,
     output: Output,
@@ -65,7 +62,7 @@ def submit(
     """
     link = _read_link(invitation) if invitation else ""
     chosen = Campaign(client.session, campaign)  # a bad file is reported before the chain is asked
-    submission = chosen.submit(file, columns=columns, invitation=link, beyond_budget=beyond_budget, wait=wait)
+    submission = chosen.submit(file, columns=columns, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
 

@@ -1,6 +1,5 @@
 """`hydra-node job`: manage training jobs. `wait`, `cancel` and `show` also take the number of a campaign."""
 
-import re
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -17,7 +16,6 @@ from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.campaign_status import CampaignStatus
 from hydra_node.roles.participant.job_status import JobStatus
@@ -192,7 +190,6 @@ def evaluate(
 
 def verify(
     number: NumberArgument,
-    steps: Annotated[str, typer.Option(metavar="A:B", help="Only steps A to B - 1, counted from 0.")] = "",
     accuse: Annotated[bool, typer.Option("--accuse", help="Accuse a false step on chain, for a bond.")] = False,
     threads: Annotated[
         int | None, typer.Option(min=1, max=1024, help="CPU threads that compute. Default: all.")
@@ -208,19 +205,5 @@ def verify(
 
     Example: hydra-node job verify 2
     """
-    first, stop = _parse_range(steps)
-    if not client.job(number).verify(first, stop, accuse=accuse, threads=threads, ray=ray):
+    if not client.job(number).verify(accuse=accuse, threads=threads, ray=ray):
         raise typer.Exit(1)
-
-
-def _parse_range(text: str) -> tuple[int, int | None]:
-    """Return the first step and the end of a range such as "100:200". Either may be left out."""
-    found = re.fullmatch(r"([0-9]{0,10}):([0-9]{0,10})", text or ":")
-    if found is None:
-        raise InvalidOptionError(f"invalid --steps {text!r}", expected="a range such as 100:200, 100: or :200")
-    first = int(found[1] or 0)
-    if not found[2]:
-        return first, None
-    if int(found[2]) <= first:
-        raise InvalidOptionError(f"--steps {text} holds no step", expected="A:B with A below B")
-    return first, int(found[2])

@@ -36,12 +36,14 @@ def deploy(
 
 def _parse_overrides(overrides: list[str], token: str) -> dict[str, str]:
     """Return the parameters of `--set` and `--token` by name. Raises InvalidOptionError if one has two values."""
-    changed = {"token": token} if token else {}
+    changed: dict[str, str] = {}
     for override in overrides:
         name, _, value = override.partition("=")
+        if name == "token":
+            raise InvalidOptionError("--set cannot choose the token", remedy="pass --token")
         if changed.setdefault(name, value) != value:
             raise InvalidOptionError(f"the parameter {name} is set more than once", remedy="remove one --set")
-    return changed
+    return changed | {"token": token} if token else changed
 
 
 def invite(client: Client, output: Output) -> None:

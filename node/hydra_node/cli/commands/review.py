@@ -5,7 +5,6 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console import sound
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
@@ -26,12 +25,8 @@ def review(
     ] = None,
     item: Annotated[list[int] | None, typer.Option(help="Drop or restore only this item. Repeatable.")] = None,
     drop: Annotated[bool | None, typer.Option("--drop/--restore", help="Leave it out, or keep it.")] = None,
-    invite: Annotated[
-        bool | None, typer.Option("--invite/--uninvite", help="Invite its contributor to your next campaign.")
-    ] = None,
     state: Annotated[ItemState | None, typer.Option(help="Show only these items, and hide no content.")] = None,
     page: Annotated[int, typer.Option(min=1, help=f"Which page of {PAGE_ITEMS} items to show.")] = 1,
-    play: Annotated[bool, typer.Option("--play", help="Play the recordings of the items shown.")] = False,
     *,
     client: Client,
     output: Output,
@@ -39,20 +34,18 @@ def review(
     """Review the data of a finished campaign. This changes its dataset, and nobody's pay.
 
     Flagged items stay in the dataset unless you drop them. Items with personal data are withheld unless you restore
-    them. The dashboard offers the same, and shows photos.
+    them. The dashboard offers the same, and also shows photos and plays recordings.
 
     Example: hydra-node campaign review 1 --submission 2 --item 17 --restore
     """
-    decides = drop is not None or invite is not None
-    filters = state is not None or page > 1 or play
+    decides = drop is not None
+    filters = state is not None or page > 1
     if submission is None and (decides or filters):
         raise InvalidOptionError("no submission was named", remedy="pass --submission")
     if item and drop is None:
         raise InvalidOptionError("--item needs --drop or --restore")
     if decides and filters:
-        raise InvalidOptionError(
-            "--state, --page and --play only choose what is shown", remedy="name items with --item"
-        )
+        raise InvalidOptionError("--state and --page only choose what is shown", remedy="name items with --item")
 
     opened = client.campaign(number).review()
     if submission is None:
@@ -60,12 +53,8 @@ def review(
         _warn_of_contradictions(output, number, opened.submissions())
         output.note("to see the items, add --submission N, or run: hydra-node dashboard")
     elif decides:
-        if drop is not None:
-            decide = opened.drop if drop else opened.restore
-            decide(submission, item or None)
-        if invite is not None:
-            mark = opened.invite if invite else opened.uninvite
-            mark(submission)
+        decide = opened.drop if drop else opened.restore
+        decide(submission, item or None)
         _show_submissions(output, opened.submissions())
     else:
         items = opened.items(submission, state=state, start=(page - 1) * PAGE_ITEMS, count=PAGE_ITEMS + 1)
@@ -73,8 +62,6 @@ def review(
         output.table("items", ("item", "state", "flags", "content"), rows, "no such items")
         if len(items) > PAGE_ITEMS:
             output.note(f"for more, pass --page {page + 1}")
-        if play:
-            _play(output, [each for each in items[:PAGE_ITEMS] if state or not display.is_sensitive(each)])
 
 
 def _warn_of_contradictions(output: Output, campaign: int, submissions: list[ReviewedSubmission]) -> None:
@@ -82,15 +69,6 @@ def _warn_of_contradictions(output: Output, campaign: int, submissions: list[Rev
         if each.contradicts and not each.is_dropped:
             command = f"hydra-node campaign review {campaign} --submission {each.number} --drop"
             output.note(f"submission {each.number} contradicts {each.contradicts}; to leave it out, run: {command}")
-
-
-def _play(output: Output, items: list[ReviewedItem]) -> None:
-    recordings = [(item.index, cell.wav) for item in items for cell in display.cells(item.row or {}) if cell.wav]
-    if not recordings:
-        raise InvalidOptionError("the items shown have no recording", remedy="remove --play")
-    for index, wav in recordings:
-        output.note(f"playing item {index}")
-        sound.play(wav, remedy="listen on the dashboard instead: hydra-node dashboard")
 
 
 def _show_submissions(output: Output, submissions: list[ReviewedSubmission]) -> None:
@@ -118,7 +96,6 @@ def _notes(submission: ReviewedSubmission) -> str:
         f"contradicts {submission.contradicts}": submission.contradicts is not None,
         submission.comparison: submission.comparison != "",
         "invited": submission.was_invited,
-        "will be invited": submission.invite_next,
         f"{submission.unchecked:,} unchecked": submission.unchecked > 0,
         display.visible(submission.reasons): submission.reasons != "",
     }

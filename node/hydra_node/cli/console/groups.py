@@ -23,7 +23,7 @@ from hydra_node.cli.console.help import SHARED, BriefHelpCommand, HelpAllOption
 from hydra_node.cli.console.job_file import JobFile
 from hydra_node.cli.console.output import Output, stop_spinner
 from hydra_node.errors import HydraError
-from hydra_node.session.config import Config
+from hydra_node.session.config import SETTINGS, Config
 from hydra_node.system.options import Options
 
 INTERRUPTED = 130
@@ -53,15 +53,13 @@ class Group(TyperGroup):
 class StrictCommand(BriefHelpCommand):
     """Refuses an option that is given twice with different values, of which typer would silently keep the last.
 
-    It also tells a user who types a key of the job file as a flag how to set that key. The context's `obj` is the
-    command's `JobFile`.
+    It also tells a user who types a key of the job file or a setting as a flag how to set it. The context's `obj`
+    is the command's `JobFile`.
     """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        typed = [each.partition("=")[0].removeprefix("--") for each in args if each.startswith("--")]
-        for key in typed:
-            if key in ctx.obj.flagless and not ctx.resilient_parsing:
-                ctx.fail(f"--{key} is not a flag of this command; {ctx.obj.how_to_set(key)}")
+        if not ctx.resilient_parsing:
+            self._explain_missing_flags(ctx, args)
         single = [each for each in self.params if isinstance(each, TyperOption) and not each.multiple]
         parser = self.make_parser(ctx)
         for option in single:
@@ -75,6 +73,16 @@ class StrictCommand(BriefHelpCommand):
                 names = " / ".join([*option.opts, *option.secondary_opts])
                 ctx.fail(f"{names} is given more than once, but takes only one value; remove the others")
         return super().parse_args(ctx, args)
+
+    def _explain_missing_flags(self, ctx: Any, args: list[str]) -> None:
+        typed = {each.partition("=")[0] for each in args if each.startswith("--")}
+        for flag in sorted(typed.difference(*(each.opts for each in self.params))):
+            key = flag.removeprefix("--")
+            setting = key.replace("-", "_")
+            if key in ctx.obj.flagless:
+                ctx.fail(f"{flag} is not a flag of this command; {ctx.obj.how_to_set(key)}")
+            if setting in SETTINGS:
+                ctx.fail(f"{flag} is not a flag of this command; see the setting {setting} in: hydra-node config show")
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command. After Ctrl-C, SIGTERM or `volunteer stop`, it cleans up and exits with 130."""

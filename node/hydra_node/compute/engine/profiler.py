@@ -93,7 +93,7 @@ def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAI
         raise InsufficientMemoryError(
             f"a model with {total_parameter_count(spec):,} parameters does not fit in memory",
             expected=f"at least {(needed - free) / 1e6 + 1:,.0f} MB more",
-            remedy="free memory, raise --memory-limit if it is set, or choose a smaller job",
+            remedy="free memory, raise the setting `memory_limit`, or choose a smaller job",
         )
 
 

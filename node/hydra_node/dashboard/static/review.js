@@ -148,7 +148,6 @@ export class ReviewPage {
       { class: "row" },
       submission.contradicts && tag(`contradicts ${submission.contradicts}`, "bad"),
       submission.was_invited && tag("invited", "good"),
-      submission.invite_next && tag("will be invited", "good"),
       submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
       submission.comparison !== "" && tag(submission.comparison),
       submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
@@ -158,13 +157,9 @@ export class ReviewPage {
   #submissionButtons(submission) {
     const { number } = submission;
     const [keepText, keep] = submission.is_dropped ? ["Undo drop", "restore"] : ["Drop all", "drop"];
-    const [inviteText, invite] = submission.invite_next
-      ? ["Do not invite", "uninvite"]
-      : ["Invite next time", "invite"];
     return h(
       "div",
       { class: "row" },
-      this.#button(`invite-${number}`, inviteText, { action: invite, submission: number }),
       submission.rejected < sizeOf(submission) &&
         this.#button(`submission-${number}`, keepText, { action: keep, submission: number }),
     );

@@ -34,7 +34,6 @@ def infer_columns(
     *,
     text_bytes: int | None = None,
     image_size: int | None = None,
-    new_classes: Sequence[str] = (),
     wants: Sequence[str] = (),
 ) -> tuple[Column, ...]:
     """Return the columns of a campaign with this reference set: those that a job trains on, and those of groups.
@@ -44,7 +43,6 @@ def infer_columns(
         text_bytes: Maximum length of a text, conversation or category. By default, there is room for twice the
             characters of the longest in its column, whatever their script.
         image_size: The most pixels on an image's longer side. The default is their most common size, up to 128.
-        new_classes: Classes to collect although the reference has no example of them.
         wants: The values of `--want`. A class or group that they ask for is declared, and its column is kept.
 
     Raises:
@@ -53,8 +51,6 @@ def infer_columns(
     inferred = list(table.infer_columns(keep_unused=False, groups=_group_kinds(table, wants)).values())
     label = RowView(tuple(inferred)).class_column
     kinds = {column.kind for column in inferred if column.role not in ("label", "unused")}
-    if new_classes and not label:
-        raise no_effect("--new-class", "labels with one class for each row")
     if image_size and "image" not in kinds:
         raise no_effect("--image-size", "image files")
     if text_bytes and kinds.isdisjoint(_WRITTEN_KINDS):
@@ -63,7 +59,7 @@ def infer_columns(
     columns = []
     for column in inferred:
         if column is label:
-            columns.append(_with_classes(table, column, [*new_classes, *wanted_classes(wants, inferred)]))
+            columns.append(_with_classes(table, column, wanted_classes(wants, inferred)))
         elif column.kind == "image" and image_size:
             columns.append(replace(column, shape=(image_size, image_size, *column.shape[2:])))
         elif column.kind in ("image", "array", "number"):
@@ -193,7 +189,7 @@ def _with_classes(table: Table, label: Column, declared: Sequence[str]) -> Colum
     if len(label.names) + len(new) < 2:
         raise InvalidDataError(
             f"{table.name} has only one class",
-            remedy=f"add another, declare one with --new-class, or for texts pass --drop {label.name}",
+            remedy=f"add another, ask for one with --want class=NAME, or for texts pass --drop {label.name}",
         )
     report = table.report
     known = {name.casefold(): name for name in label.names}

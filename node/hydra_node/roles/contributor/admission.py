@@ -25,15 +25,13 @@ class Admission:
 
     Attributes:
         invitation: None for a stranger.
-        room: The most items in one submission.
-        guaranteed: How many of them the budget covers. A commitment fails if fewer of its items are covered by then.
+        room: The most items in one submission that the budget covers. A commitment fails if fewer are covered by then.
         unchecked: How many of those are covered even if validators cannot check them. A commitment insists on this too.
         redemption: A link's signature of `redemption_message`.
     """
 
     invitation: CampaignInvitation | None
     room: int
-    guaranteed: int
     unchecked: int
     redemption: bytes = b""
 
@@ -65,18 +63,12 @@ class Admission:
         """Return the argument of the registry's `commit`. Raises HydraError."""
         self.require_room(item_count)
         key = self.invitation.key if self.invitation else ZERO_ADDRESS
-        min_guaranteed, min_unchecked = min(item_count, self.guaranteed), min(item_count, self.unchecked)
-        return Lot(commitment, item_count, key, min_guaranteed, min_unchecked, self.redemption)
+        min_unchecked = min(item_count, self.unchecked)
+        return Lot(commitment, item_count, key, item_count, min_unchecked, self.redemption)
 
 
 def find_admission(
-    history: EventStore,
-    campaign: int,
-    contributor: str,
-    link_key: str = "",
-    *,
-    policy: CampaignPolicy | None = None,
-    beyond_budget: bool = False,
+    history: EventStore, campaign: int, contributor: str, link_key: str = "", *, policy: CampaignPolicy | None = None
 ) -> Admission:
     """Return the conditions on which a contributor may commit.
 
@@ -86,7 +78,6 @@ def find_admission(
         contributor: The contributor's address.
         link_key: The address of its link's key, if it has a link.
         policy: The campaign's policy. If it leaves every item unchecked, a stranger's guarantee ends at their cap.
-        beyond_budget: Whether a stranger's room includes items that are not guaranteed.
 
     Raises:
         HydraError: The contributor can submit nothing.
@@ -101,7 +92,7 @@ def find_admission(
         raise HydraError(f"campaign {campaign} is full")
     if invitation:
         room = min(room, invitation.room)
-        return Admission(invitation, room, guaranteed=room, unchecked=room)
+        return Admission(invitation, room, unchecked=room)
     if terms.invited_only:
         raise HydraError(
             f"campaign {campaign} is by invitation only, and you have none with room left",
@@ -111,11 +102,9 @@ def find_admission(
     unchecked = min(guaranteed, free_unchecked_items(history, campaign))
     if policy and _checks_nothing(policy):
         guaranteed = unchecked
-    if beyond_budget:
-        return Admission(None, room, guaranteed, unchecked)
     if guaranteed < MIN_ITEMS:
         raise HydraError(f"the budget of campaign {campaign} is taken by those who came first")
-    return Admission(None, guaranteed, guaranteed, unchecked)
+    return Admission(None, guaranteed, unchecked)
 
 
 def _checks_nothing(policy: CampaignPolicy) -> bool:

@@ -52,7 +52,6 @@ def submit(
     columns: ReadOptions,
     *,
     invitation: str,
-    beyond_budget: bool,
     wait: bool,
 ) -> int:
     """Commit to the data, unless that is done, and return the submission's number. See `Campaign.submit`."""
@@ -89,12 +88,6 @@ def submit(
     else:
         admission = _admit(client, campaign, policy, link_key)
         admission.require_room(prepared.item_count)
-        if prepared.item_count > admission.guaranteed and not beyond_budget:
-            fewer = "submit that many, or " if admission.guaranteed >= admission.min_items else ""
-            raise HydraError(
-                f"the campaign's budget covers {admission.guaranteed} more items, not {prepared.item_count}",
-                remedy=f"{fewer}pass --beyond-budget to be paid for the rest only if earlier items are rejected",
-            )
         prepared = replace(prepared, admission=admission)
         for line in _prospects(client, campaign, policy, admission, prepared.item_count):
             session.note(line)
@@ -117,10 +110,8 @@ def _admit(client: ChainClient, campaign: int, policy: CampaignPolicy, link_key:
     if has_closed(client, campaign):
         raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node job list")
     if link_key is None:
-        return find_admission(client.history, campaign, client.address, policy=policy, beyond_budget=True)
-    admission = find_admission(
-        client.history, campaign, client.address, link_key.address, policy=policy, beyond_budget=True
-    )
+        return find_admission(client.history, campaign, client.address, policy=policy)
+    admission = find_admission(client.history, campaign, client.address, link_key.address, policy=policy)
     return replace(admission, redemption=link_key.sign_typed_data(redemption_message(client, campaign, client.address)))
 
 
@@ -131,13 +122,10 @@ def _prospects(
     if policy.instructions:
         yield f"the sponsor writes: {' '.join(policy.instructions.split())}"
     amount = client.currency.format
-    guaranteed = min(items, admission.guaranteed)
     yield (
-        f"an ordinary item earns up to {amount(policy.price_wei)}; {amount(guaranteed * policy.price_wei)} is set "
-        f"aside for {guaranteed:,} of your {pluralize(items, 'item')}, and nobody who comes later can take it"
+        f"an ordinary item earns up to {amount(policy.price_wei)}; {amount(items * policy.price_wei)} is set "
+        f"aside for your {pluralize(items, 'item')}, and nobody who comes later can take it"
     )
-    if guaranteed < items:
-        yield "the others are paid and kept only as far as those ahead of you leave something"
     invitation = admission.invitation
     if invitation:
         most = amount(invitation.max_items * policy.price_wei)
@@ -145,7 +133,7 @@ def _prospects(
     else:
         yield "you are not invited: bonuses for wanted groups and rare items go to invited contributors only"
         unchecked = admission.unchecked
-        if unchecked < guaranteed:
+        if unchecked < items:
             yield (
                 f"but only {unchecked:,} are covered if validators cannot check them, as in thin classes and further "
                 f"languages: strangers' unchecked items earn at most {UNCHECKED_PERCENT}% of the budget"

@@ -13,6 +13,7 @@ from examples.demo.cluster import Cluster, Node
 from hydra_node import Config
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
+from hydra_node.session import config
 from tests.support.ipfs.kubo import Kubo, needs_kubo
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import World, running_world
@@ -53,18 +54,19 @@ async def test_added_csv_is_trained_on_and_the_model_fetched_with_ipfs_get(tmp_p
     np.savetxt(tmp_path / "digits.csv", np.c_[digits.data, digits.target], "%d", ",", header=header, comments="")
     with Kubo(tmp_path / "sponsor-kubo") as sponsors, Kubo(tmp_path / "worker-kubo") as workers:
         data = sponsors.run("add", "-Q", tmp_path / "digits.csv")
-        trainers = [Node("embedded"), Node("bridged", ("--ipfs-api", workers.api))]
+        trainers = [Node("embedded"), Node("bridged", env={"HYDRA_IPFS_API": workers.api})]
         validators = [Node("validator", env={"HYDRA_IPFS_API": workers.api})]
         async with Cluster.start(tmp_path / "cluster", trainers, validators) as cluster:
+            config.update({"ipfs_api": sponsors.api}, cluster.folder / "sponsor")
             job = ("--model", "mlp", "--data", data, "--steps", "20", "--reward", "100 HYDRA")
-            await cluster.open_job(*job, "--ipfs-api", sponsors.api)
+            await cluster.open_job(*job)
             await cluster.event("bridged", "trainer_started")
             workers.kill()
             await cluster.event("bridged", "step")
             await asyncio.to_thread(workers.start)
             outcome = await cluster.finish()
             out = tmp_path / "exported.safetensors"
-            await cluster.command("job", "export", str(outcome.job), "--out", str(out), "--ipfs-api", sponsors.api)
+            await cluster.command("job", "export", str(outcome.job), "--out", str(out))
             model = (await cluster.event("sponsor", "model"))["cid"]
             workers.run("get", model, "-o", tmp_path / "from-workers")
         assert all(each.paid >= each.owed and not each.slashed for each in outcome.accounts.values())

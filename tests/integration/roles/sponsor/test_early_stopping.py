@@ -122,9 +122,8 @@ def test_a_background_node_stops_a_job_and_a_new_run_continues_from_it(home: Pat
     assert exported.cid == point.checkpoint and not exported.is_final and point.accuracy > 0.9
 
     more = write_noisy(tmp_path / "three.npz", classes=3, noise=0.1)
-    continued = JobRequest(model=f"job:{job.number}@{point.step}", data=more, training=replace(training, steps=100))
+    continued = JobRequest(model=tmp_path / "early", data=more, training=replace(training, steps=100))
     metrics = sponsor.train_locally(continued, tmp_path / "continued").metrics
     assert metrics["before"]["accuracy"] > 0.55 and metrics["after"]["accuracy"] > 0.9
-    assert f"job-{job.number}-step-{point.step}" in (tmp_path / "continued" / "README.md").read_text()
     with pytest.raises(HydraError, match="no checkpoint of step 1;"):
-        sponsor.plan_job(replace(continued, model=f"job:{job.number}@1"))
+        job.export(tmp_path / "never", step=1)

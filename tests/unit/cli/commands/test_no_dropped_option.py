@@ -50,7 +50,7 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
     [
         (node, "job create --steps=1 --epochs=1", "--epochs cannot be used with --steps"),
         (node, "deploy out --set=a=1 --set=a=2", "a is set more than once"),
-        (node, "deploy out --set=token=1 --token=2", "token is set more than once"),
+        (node, "deploy out --set=token=1 --token=2", "--set cannot choose the token"),
         (node, "gateway --commission=5", "no effect without --stake"),
         (node, "devnet up --wallet=ada", "no effect without --trainers"),
         (node, "devnet up --bare --trainers=1", "cannot be used with --bare"),

@@ -17,7 +17,7 @@ from hydra_node.system.processes import python_command
 from hydra_validator.cli import app as validator
 from tests.unit.cli.commands.test_help import COMMANDS
 
-CONNECTION = ("rpc", "deployment", "keystore", "password_file", "data_dir", "ipfs_api", "listen")
+CONNECTION = ("rpc", "deployment", "password_file", "data_dir", "listen")
 
 
 @pytest.fixture(autouse=True)
@@ -52,6 +52,11 @@ def test_shared_options_may_precede_the_command(line: str) -> None:
     assert [json.loads(each)["event"] for each in result.stdout.splitlines()]
 
 
+def test_a_setting_that_is_typed_as_a_flag_is_explained() -> None:
+    refused = CliRunner().invoke(node, "stake-and-train --memory-limit 4000")
+    assert refused.exit_code == 2 and "the setting memory_limit" in refused.stderr
+
+
 def test_a_value_before_the_command_is_not_silently_replaced() -> None:
     assert "more than once" in CliRunner().invoke(validator, "--wallet a run --wallet b").output
 
@@ -62,9 +67,9 @@ def test_flags_and_variables_reach_the_client(tmp_path: Path) -> None:
     @app.command()
     def command(client: Client) -> None:
         config = client.config
-        assert (config.keystore, config.bootstrap, config.rpc) == (tmp_path, ("a", "b"), "url")
+        assert (config.data_dir, config.bootstrap, config.rpc) == (tmp_path, ("a", "b"), "url")
 
-    arguments = ["--keystore", str(tmp_path), "--bootstrap", "a", "--bootstrap", "b"]
+    arguments = ["--data-dir", str(tmp_path), "--bootstrap", "a", "--bootstrap", "b"]
     assert CliRunner().invoke(app, arguments, env={"HYDRA_RPC": "url"}, catch_exceptions=False).exit_code == 0
 
 

@@ -98,7 +98,7 @@ def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(HydraError, match="26 items"):
         prepare(POLICY, save(tmp_path / "many.npz", count=26))
     with pytest.raises(HydraError, match="too few to earn a reward"):
-        Admission(invitation=None, room=25, guaranteed=25, unchecked=25).require_room(11)
+        Admission(invitation=None, room=25, unchecked=25).require_room(11)
     with pytest.raises(InvalidDataError):
         prepare(POLICY, save(tmp_path / "large.npz", side=3))
     with pytest.raises(InvalidDataError):

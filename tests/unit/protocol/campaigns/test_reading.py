@@ -139,8 +139,8 @@ def test_texts_and_names_fit_in_every_script_and_a_longer_one_costs_only_itself(
 def test_classes_are_declared_without_examples(tmp_path, capsys):
     reference, submission = {"a.csv": "text,label\nhello,cat"}, {"b.csv": "text,label\nmoo,cow"}
     wants = ["label=Cats +100%", "class=cow", "label!=dog", "label=cat 50%"]
-    data = collected(tmp_path, reference, submission, new_classes=["cow", "cat"], wants=wants)
-    assert data.columns[-1].names == ("cat", "cow", "Cats")
+    data = collected(tmp_path, reference, submission, wants=wants)
+    assert data.columns[-1].names == ("cat", "Cats", "cow")
     assert named_values(data)["label"] == ["cow"]
     assert "did you mean 'cat'? 'Cats' is a separate class" in capsys.readouterr().out
 

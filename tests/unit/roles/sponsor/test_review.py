@@ -13,7 +13,6 @@ from typer.testing import CliRunner
 
 from hydra_node import Client
 from hydra_node.cli.main import app
-from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.roles.sponsor.campaigns.review import display
@@ -200,7 +199,7 @@ async def test_the_command_hides_flagged_texts_and_restores_them(
     assert HATEFUL in run("--submission 1 --state flagged")
     with pytest.raises(HydraError, match="name items with --item"):
         run("--submission 1 --state flagged --drop")
-    assert "will be invited" in run("--submission 1 --item 2 --restore --invite")
+    run("--submission 1 --item 2 --restore")
     assert kept(delivery, ledger)[1] == (0, 1, 2)
 
 
@@ -209,26 +208,16 @@ def test_numbers_and_lists_are_shown_as_they_were_sent() -> None:
     assert [cell.text for cell in display.cells(row)] == ["397317001", "O | PER", ""]
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="the player is a shell script")
-def test_the_command_plays_recordings_and_says_what_to_drop(
-    tmp_path: Path, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_command_says_what_to_drop(tmp_path: Path, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch) -> None:
     def run(options: str) -> str:
         return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).output
 
     delivery = deliver(write_recordings(tmp_path / "clips"), ".", ".")
     ledger.add_comparisons(delivery, {2: SubmissionComparison(1, {0: "it differs"}, Contradicted.OTHERS)})
     monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
-    campaign().review.return_value = review = Review(delivery, ledger)
+    campaign().review.return_value = Review(delivery, ledger)
     assert "campaign review 1 --submission 2 --drop" in " ".join(run("").split())
-
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(HydraError, match="listen on the dashboard"):
-        run("--submission 1 --play")
-    (tmp_path / "aplay").write_text(f'#!/bin/sh\n/bin/cp "$1" "{tmp_path}/heard"')
-    (tmp_path / "aplay").chmod(0o700)
-    assert "dialect: coast" in run("--submission 1 --play")
-    assert np.array_equal(audio.decode((tmp_path / "heard").read_bytes()), review.items(1)[0].row["audio"])
+    assert "dialect: coast" in run("--submission 1")
 
 
 def test_the_sponsor_is_reminded_of_doubtful_data_until_it_decides(tmp_path: Path, ledger: ReviewStore) -> None:

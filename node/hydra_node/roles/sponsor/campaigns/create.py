@@ -43,10 +43,8 @@ from hydra_node.roles.participant.account import positive_amount, require_tokens
 from hydra_node.roles.sponsor.availability import NO_TRAINERS, warn_if_unserved
 from hydra_node.roles.sponsor.campaigns import names, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
-from hydra_node.roles.sponsor.campaigns.inviting import invite_once
 from hydra_node.roles.sponsor.campaigns.prompts import open_prompts
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -59,7 +57,6 @@ DEFAULT_SECONDS = 3600
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
-    invited = list(dict.fromkeys(map(session.address_of, request.invite)))
     source, identity = names.resolve_with_identity(session, request.reference)
     with datasets.scan(session, source, request.columns, publishes=True) as table:
         policy = CampaignPolicy.from_fields(
@@ -69,7 +66,6 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
                 table,
                 text_bytes=request.text_bytes,
                 image_size=request.image_size,
-                new_classes=request.new_classes,
                 wants=request.wants,
             ),
             reference="",
@@ -94,7 +90,6 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source)
     resumed = resume_opening(session, key)
     if resumed:
-        _invite(session, resumed, key, invited, session.report)
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
@@ -113,13 +108,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
     _note_reference(session, policy, examples, has_prompts=request.has_prompts)
-    ledger = ReviewStore.of(session.config.home, client)
-    marked = ledger.invitees(client.address)
-    if marked:
-        session.note(f"it invites the contributors that you marked in a review: {', '.join(marked)}")
     _confirm(session, policy, offer, terms, price)
-    # Tied to this request, the marks are found again after a crash, and repeating an older request leaves them alone.
-    ledger.add_invitees(client.address, marked, key)
 
     def publish(ipfs: IpfsClient, report: Listener) -> int:
         pinned = {role: add_model(ipfs, *model) for role, model in models.items()}
@@ -132,7 +121,6 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     async def open_and_follow(report: Listener) -> int:
         async with WalletNode(session).shared(client) as host:
             number = await asyncio.to_thread(publish, host.ipfs, report)
-            await asyncio.to_thread(_invite, session, number, key, invited, report)
             await follow(session, host, report, number, wait=wait)
         return number
 
@@ -162,15 +150,6 @@ def escrow_reward(
     check_campaign(client, offer, terms)
     policy_cid = ipfs.add(policy.canonical_bytes())
     return actions.open_job(client, offer.job_terms(policy.digest(), str(policy_cid)), terms, key)
-
-
-def _invite(session: Session, number: int, key: str, named: Sequence[str], report: Listener) -> None:
-    """Invite those whom the request `key` names, and those who were marked in a review when it was confirmed."""
-    client = session.signer
-    ledger = ReviewStore.of(session.config.home, client)
-    marked = ledger.invitees(client.address, key)
-    invite_once(client, number, list(dict.fromkeys([*named, *marked])), report)
-    ledger.remove_invitees(client.address, marked)
 
 
 def quote_campaign(

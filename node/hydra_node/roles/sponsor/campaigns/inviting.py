@@ -6,11 +6,9 @@ from dataclasses import replace
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
-from hydra_node.events import Listener, Note
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitation_of
 from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, wanted_items
-from hydra_node.protocol.campaigns.schedule import has_closed
 from hydra_node.roles.participant.invitation_links import key_of, new_link
 from hydra_node.session.session import Session
 
@@ -71,24 +69,3 @@ def invite_one(
     if address is None:
         return invite_group(session, campaign, 1, max_items, gateway)[0]
     return invite(client, campaign, [session.address_of(address)], max_items)[0]
-
-
-def invite_once(client: ChainClient, campaign: int, addresses: Sequence[str], report: Listener) -> None:
-    """Invite those who have never been invited, so that repeating a request does not undo a revocation."""
-    if not addresses:
-        return
-    client.history.refresh()
-    known = {event.invitation for event in client.history.find(Invited, job_id=campaign)}
-    missing = [each for each in addresses if each not in known]
-    if not missing:
-        return
-    if has_closed(client, campaign):
-        report(Note(f"the campaign closed before these were invited: {', '.join(missing)}"))
-        return
-    if free_items(client.history, campaign) < len(missing):
-        report(Note(f"the campaign's budget does not cover invitations for these: {', '.join(missing)}"))
-        return
-    share = _equal_share(client, campaign, len(missing))
-    for start in range(0, len(missing), _KEYS_PER_TRANSACTION):
-        for each in invite(client, campaign, missing[start : start + _KEYS_PER_TRANSACTION], share):
-            report(Note(f"invited {each.contributor} for up to {each.max_items:,} items"))

@@ -27,9 +27,7 @@ class ScoringOptions(Options):
     wants: Annotated[Sequence[str], Flag("--want", common=True)] = ()
     """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, brightness,
     grayscale, words or mentions. The title is optional, as is the bonus, which invited contributors earn within
-    the amount of their invitation."""
-    new_classes: Annotated[Sequence[str], Flag("--new-class")] = ()
-    """Classes to collect although the reference has no example of them."""
+    the amount of their invitation. Naming a class also declares it, if the reference has no example."""
     languages: Annotated[Sequence[str], Flag("--language")] = ()
     """ISO 639 codes of languages to accept besides those of the reference, such as "sw"."""
     encoder: str = ""
@@ -72,9 +70,6 @@ class CampaignRequest(ScoringOptions):
     items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None
     """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
     Default: the number of prompts or else of reference items, or 100 if that is more."""
-    invite: Annotated[Sequence[str], COMMON] = ()
-    """Addresses or wallet names of contributors that you trust. Each gets an equal share of `items`, and so do all
-    strangers together."""
     invited_only: Annotated[bool | None, Flag("--invited-only/--open")] = None
     """Accept submissions only from invited contributors, or from anybody. Default: open, unless validators cannot
     check a column or there are prompts."""

@@ -22,7 +22,6 @@ from hydra_node.roles.participant.listing import title_file
 from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.roles.sponsor.jobs import evaluation, summary
-from hydra_node.roles.sponsor.jobs.continuation import with_base_model
 from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.follow import follow, open_job, resume
@@ -147,10 +146,9 @@ def _plan(
 
     async def work(report: Listener) -> JobPlan:
         async with open_store(session, inputs, store) as ipfs:
-            return await asyncio.to_thread(make_plan, with_folder, inputs, ipfs, report)
+            return await asyncio.to_thread(make_plan, request, inputs, ipfs, report)
 
-    with with_base_model(session, request) as with_folder:
-        planned = session.run(work)
+    planned = session.run(work)
     release_freed_memory()
     return planned
 

@@ -26,7 +26,6 @@ from hydra_node.events import Busy, Evaluated, Listener, ModelExported, Note, No
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import DEFAULT_TRAINERS
 from hydra_node.roles.sponsor.jobs import export, summary
-from hydra_node.roles.sponsor.jobs.continuation import with_base_model
 from hydra_node.roles.sponsor.jobs.evaluate import wording
 from hydra_node.roles.sponsor.jobs.inputs import (
     JobInputs,
@@ -59,12 +58,12 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
     """Return the plan of a local run, and keep nothing of it."""
     request = _for_this_machine(session, request)
     inputs = resolve_inputs(session, request)
-    with with_base_model(session, request) as with_folder, temporary_store() as store:
+    with temporary_store() as store:
 
         async def work(report: Listener) -> Plan:
             async with open_store(session, inputs, store) as ipfs:
                 return summary.show_local(
-                    await asyncio.to_thread(plan, with_folder, inputs, ipfs, report, publishes=False), report
+                    await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False), report
                 )
 
         return session.run(work)
@@ -81,7 +80,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
 
     async def work(report: Listener) -> ModelExported:
         async with open_store(session, inputs, store) as ipfs:
-            planned = await asyncio.to_thread(plan, with_folder, inputs, ipfs, report, publishes=False)
+            planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
             release_freed_memory()
             folder = session.config.home / "local" / _run_name(request, planned.spec)
             hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
@@ -94,7 +93,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             filesystem.discard(folder)
         return exported
 
-    with with_base_model(session, request) as with_folder, temporary_store() as store:
+    with temporary_store() as store:
         return session.run(work)
 
 

@@ -51,10 +51,10 @@ class JobRequest(Options):
     """
 
     model: Annotated["str | Path | nn.Module", COMMON] = AUTO_MODEL
-    """Hub name, folder, job:N, "mlp" or "cnn". Default: by the data.
+    """Hub name, folder, "mlp" or "cnn". Default: by the data.
 
     "mlp" and "cnn" train from scratch. "auto" chooses "mlp" for a table, and otherwise a small pretrained model.
-    "job:3" continues from the best checkpoint of job 3, and "job:3@1200" from its checkpoint after 1,200 steps.
+    A folder that a job has exported continues from that model.
     It may also be your own `nn.Module`, which is not modified. A module trains in float32 and in its current mode, and
     parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.
     """

@@ -30,7 +30,6 @@ CREATE TABLE IF NOT EXISTS findings (
 );
 CREATE TABLE IF NOT EXISTS comparisons (campaign PRIMARY KEY, manifest_cid, results);
 CREATE TABLE IF NOT EXISTS decisions (campaign, submission, item, decision, PRIMARY KEY (campaign, submission, item));
-CREATE TABLE IF NOT EXISTS invitees (sponsor, contributor, request, PRIMARY KEY (sponsor, contributor));
 """
 
 
@@ -117,21 +116,6 @@ class ReviewStore:
     def decisions(self, campaign: int) -> dict[ItemPosition, Decision]:
         rows = self._read("SELECT submission, item, decision FROM decisions WHERE campaign = ?", campaign)
         return {ItemPosition(submission, item): Decision(decision) for submission, item, decision in rows}
-
-    # Contributors to invite to a sponsor's next campaign
-
-    def add_invitees(self, sponsor: str, contributors: Iterable[str], request: str = "") -> None:
-        """Mark contributors. `request` is the key of the request that is about to invite them, if there is one."""
-        self._write("REPLACE INTO invitees VALUES (?, ?, ?)", [(sponsor, each, request) for each in contributors])
-
-    def remove_invitees(self, sponsor: str, contributors: Iterable[str]) -> None:
-        rows = [(sponsor, each) for each in contributors]
-        self._write("DELETE FROM invitees WHERE sponsor = ? AND contributor = ?", rows)
-
-    def invitees(self, sponsor: str, request: str | None = None) -> list[str]:
-        """Return the marked contributors: all, or those of one request."""
-        rows = self._read("SELECT contributor, request FROM invitees WHERE sponsor = ? ORDER BY contributor", sponsor)
-        return [contributor for contributor, key in rows if request in (None, key)]
 
     def _read(self, query: str, *values: object) -> list[Any]:
         with self._opened() as database:

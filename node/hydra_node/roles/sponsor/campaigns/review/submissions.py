@@ -51,7 +51,6 @@ class ReviewedSubmission:
         comparison: How many of its items were compared and differ, in words. Empty if there is nothing to compare.
         is_dropped: Whether the sponsor dropped it as a whole.
         was_invited: Whether its contributor was invited to this campaign.
-        invite_next: Whether the sponsor's next campaign will invite its contributor.
     """
 
     number: int
@@ -68,7 +67,6 @@ class ReviewedSubmission:
     comparison: str
     is_dropped: bool
     was_invited: bool
-    invite_next: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -146,11 +144,9 @@ class Review:
     def submissions(self) -> list[ReviewedSubmission]:
         """Return the submissions, except those that their contributors have withdrawn."""
         verdicts = _read_verdicts(self._delivery, self._ledger)
-        invitees = set(self._ledger.invitees(self._delivery.sponsor))
         comparisons = self._ledger.comparisons(self._delivery) or {}
         return [
-            self._summarize(scored, verdicts, invitees, comparisons.get(number))
-            for number, scored in self._all_scored().items()
+            self._summarize(scored, verdicts, comparisons.get(number)) for number, scored in self._all_scored().items()
         ]
 
     def items(
@@ -190,14 +186,6 @@ class Review:
             raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
         self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.RESTORE)
 
-    def invite(self, submission: int) -> None:
-        """Have the next campaign that this wallet creates invite a submission's contributor."""
-        self._ledger.add_invitees(self._delivery.sponsor, [parse_address(self._scored(submission).contributor)])
-
-    def uninvite(self, submission: int) -> None:
-        """Undo `invite`, unless a campaign has sent the invitation."""
-        self._ledger.remove_invitees(self._delivery.sponsor, [parse_address(self._scored(submission).contributor)])
-
     def _all_scored(self) -> dict[int, ScoredSubmission]:
         scored = {submission_number(each.id): each for each in self._delivery.scores.submissions}
         return {
@@ -234,14 +222,13 @@ class Review:
         return {index: names.get(code, "").replace("-", " ") for index, code in enumerate(scored.reasons)}
 
     def _summarize(
-        self, scored: ScoredSubmission, verdicts: _Verdicts, invitees: set[str], comparison: SubmissionComparison | None
+        self, scored: ScoredSubmission, verdicts: _Verdicts, comparison: SubmissionComparison | None
     ) -> ReviewedSubmission:
         submission = submission_number(scored.id)
-        contributor = parse_address(scored.contributor)
         counts = Counter(verdicts.states(scored))
         return ReviewedSubmission(
             number=submission,
-            contributor=contributor,
+            contributor=parse_address(scored.contributor),
             paid_wei=scored.amount,
             kept=counts[ItemState.KEPT],
             flagged=counts[ItemState.FLAGGED],
@@ -254,7 +241,6 @@ class Review:
             comparison=comparison.describe() if comparison else "",
             is_dropped=verdicts.is_dropped(submission),
             was_invited=scored.standing is not Standing.STRANGER,
-            invite_next=contributor in invitees,
         )
 
 
