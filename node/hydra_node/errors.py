@@ -71,6 +71,10 @@ def printable(text: str) -> str:
     return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]", lambda match: ascii(match[0])[1:-1], text)
 
 
+class RefusedInputError(HydraError):
+    """Content is malformed or too large. That follows from its bytes alone, so trying again cannot help."""
+
+
 class UnsupportedModelError(HydraError):
     """A pretrained model cannot be loaded or used for the requested task."""
 

@@ -1,5 +1,6 @@
 """A host is attacked from outside, and by Eve, whom it has invited."""
 
+import asyncio
 import contextlib
 import socket
 import ssl
@@ -16,6 +17,7 @@ from eth_account import Account
 
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest
 from hydra_node.chain.abi.codec import encode_call
+from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role
@@ -25,14 +27,20 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.rpc.greeting import NotAMemberError
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.hosting import member_api, operator_api
+from hydra_node.p2p.host import Host
 from hydra_node.p2p.transport.handshake import client_context
 from hydra_node.roles.participant import membership
 from hydra_node.roles.participant.join_link import InvitationLink
+from hydra_node.session.node import WalletNode
 from tests.support import hosting
 from tests.support.commands import PASSWORD
+from tests.support.computers import eventually
 from tests.support.hosting import Hosted
+from tests.support.ipfs.hostile import Forger
 
 HYDRA = 10**18
 FORBIDDEN = (
@@ -226,3 +234,33 @@ def test_a_removed_member_gets_nothing(host: Hosted, tmp_path_factory: pytest.Te
                 Client(Config(home=mallory.config.home, wallet=wallet), password=PASSWORD).join(invitation.link)
         assert phone.get(campaigns).status_code == 403
     assert ann.balance().tokens_wei == 20_000 * HYDRA
+
+
+async def test_a_job_of_link_lists_is_declined_and_delays_no_other(host: Hosted, tmp_path: Path) -> None:
+    eve = await asyncio.to_thread(host.member, tmp_path, "linker", may_sponsor=True)
+    chain = eve.session.signer
+
+    def open_job(node: Host, spec: TrainingSpec) -> int:
+        cid = node.ipfs.add(spec.canonical_bytes())
+        job = JobTerms(spec.digest(), str(cid), HYDRA, HYDRA // 10, 3600, 172_800)
+        return actions.open_job(chain, job, TrainingTerms(1, 100 * HYDRA, spec.steps, spec.min_trainers, spec.seats))
+
+    def reasons_to_decline(number: int) -> list[str]:
+        chain.history.refresh()
+        return [event.reason for event in chain.history.find(Declined, job_id=number)]
+
+    reference = tmp_path / "rows.csv"
+    rows = [f"{number % 2 + number / 200},{number / 100 - number % 2},{'ab'[number % 2]}" for number in range(60)]
+    reference.write_text("\n".join(["x,y,label", *rows]))
+    request = CampaignRequest(reference=str(reference), columns=ReadOptions(label="label"), reward=500)
+
+    async with WalletNode(eve.session).running(chain) as node:
+        forger = Forger(node.store)
+        lists = await asyncio.to_thread(forger.link_lists, 16)
+        job = await asyncio.to_thread(open_job, node, forger.aliasing_job(lists))
+        campaign = await asyncio.to_thread(host.owner.create_campaign, request)
+        reasons = await asyncio.to_thread(eventually, lambda: reasons_to_decline(job), "the validator's answer")
+
+    assert "links to a dag-cbor node" in reasons[0]
+    assert host.owner.session.reader.escrow.job(campaign.number).started_at
+    assert host.network.status().problems == []

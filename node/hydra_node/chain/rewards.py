@@ -7,28 +7,28 @@ the leaves, so that anyone can rebuild the tree and claim.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
-from eth_abi.abi import encode
-from eth_abi.exceptions import EncodingError
 from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.tx.transactions import UnconfirmedRevertError
-from hydra_node.errors import HydraError
+from hydra_node.errors import RefusedInputError
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
 
 NO_ROOT = bytes(32)  # the root of an empty tree, from which nothing can be claimed
 MAX_LEAVES = 100_000
+_ACCOUNT = r"\A0x[0-9a-fA-F]{40}\Z"
 
 
-class InvalidRewardsError(HydraError):
+class InvalidRewardsError(RefusedInputError):
     """The rewards are malformed or do not match the root."""
 
 
@@ -43,7 +43,7 @@ class Reward:
 
 class _PublishedLeaf(msgspec.Struct):
     # Other spellings of an account have the same leaf hash, but would count as different accounts.
-    account: Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
+    account: Annotated[str, msgspec.Meta(pattern=_ACCOUNT)]
     cumulative: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{1,78}\Z")]  # DAG-CBOR's integers have only 64 bits
     evidence: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
@@ -58,12 +58,11 @@ def leaf(job_id: int, account: str, cumulative: int, evidence: bytes) -> bytes:
     `account` is a hex address, `cumulative` is wei over all rounds of the job, and `evidence` is the 32-byte root of
     the data behind the amount. Raises `InvalidRewardsError` if a value does not fit its Solidity type.
     """
-    if len(evidence) != 32:  # the encoder would pad it
-        raise InvalidRewardsError(f"the evidence has {len(evidence)} bytes", expected="32 bytes")
-    try:
-        encoded = encode(("uint256", "address", "uint256", "bytes32"), (job_id, account.lower(), cumulative, evidence))
-    except EncodingError as error:
-        raise InvalidRewardsError(f"the reward of {account[:80]!r} is malformed") from error
+    # Not the ABI library, which takes ten times as long as the hashes, for each of thousands of leaves.
+    is_in_range = 0 <= job_id < 2**256 and 0 <= cumulative < 2**256
+    if not is_in_range or not re.fullmatch(_ACCOUNT, account) or len(evidence) != 32:
+        raise InvalidRewardsError(f"the reward of {account[:80]!r} is malformed")
+    encoded = b"".join(number.to_bytes(32) for number in (job_id, int(account, 16), cumulative)) + evidence
     return keccak(keccak(encoded))
 
 

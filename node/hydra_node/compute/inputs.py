@@ -16,7 +16,8 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 if TYPE_CHECKING:
     from hydra_node.compute.engine.program import Program
 
-MAX_PROGRAM_FILES = 4096
+MAX_PROGRAM_FILES = 2048
+"""Weights take a file for each 32 MiB or more, so this allows for 60 GB."""
 PROGRAM_EXTRA_BYTES = 256 << 20
 """Allowance for the graphs, the tokenizer and the config in a program's folder."""
 
@@ -40,10 +41,10 @@ class StoredFile:
 
 def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
     """List the folder of a job's program. Raises HydraError if it is larger than the model warrants."""
-    entries = ipfs.ls(Cid.parse(spec.program))
+    entries = ipfs.ls(Cid.parse(spec.program), MAX_PROGRAM_FILES)
     limit = 4 * spec.parameters + spec.frozen_bytes + PROGRAM_EXTRA_BYTES
     flat = all(entry.kind is not UnixfsKind.DIRECTORY for entry in entries)
-    if not (flat and 0 < len(entries) <= MAX_PROGRAM_FILES and sum(entry.size for entry in entries) <= limit):
+    if not (flat and entries and sum(entry.size for entry in entries) <= limit):
         raise HydraError(f"invalid program {spec.program}", expected=f"a folder of files with at most {limit:,} bytes")
     return [StoredFile(ipfs, entry.name, entry.cid, entry.size) for entry in entries]
 

@@ -9,7 +9,7 @@ from msgspec import Meta, ValidationError
 from hydra_node.allreduce.options import CLIP_SLACK, HOME_LINK_SPEED, CodecName
 from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat
 from hydra_node.datasets.lineage import DataTerms
-from hydra_node.errors import HydraError
+from hydra_node.errors import RefusedInputError
 from hydra_node.system.schema import Document, Printable
 
 MAX_SPEC_BYTES = 64 * 1024
@@ -26,7 +26,7 @@ Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
 Rate = Annotated[float, Meta(ge=0.0, le=10.0)]
 
 
-class InvalidSpecError(HydraError):
+class InvalidSpecError(RefusedInputError):
     """A training spec failed validation."""
 
 

@@ -13,7 +13,7 @@ import msgspec
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
-from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, parse_published
+from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model, job_title, parse_published
 from hydra_node.dashboard.timeline import SegmentSummary, sample_segments, timeline
 from hydra_node.dashboard.view import ChainView
 from hydra_node.ipfs.ipld.cid import Cid
@@ -32,7 +32,6 @@ from hydra_node.web.cache import Loaded
 
 MAX_TRAINERS = 200
 MAX_FALSE_STEPS = 20
-MAX_SPEC_BYTES = 1 << 20
 PAGE_SEGMENTS, ROW_SEGMENTS = 32, 4
 """Bound the segments that are read for a job's page, and for its row in the overview."""
 ROW_POINTS = 40

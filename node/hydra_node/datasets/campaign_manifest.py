@@ -17,6 +17,7 @@ from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin, RowSpan
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.ipfs.ipld.unixfs import require_unixfs
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 MAX_GROUP_NAME = 300
@@ -34,7 +35,8 @@ class ContentSource(Protocol):
 class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A submission's accepted item indices, in ascending order, and their score buckets.
 
-    `flagged` counts the items with a moderation flag that the sponsor has not reviewed.
+    `flagged` counts the items with a moderation flag that the sponsor has not reviewed. `submitted` counts all items
+    of the payload, accepted or not, which bounds what a reader downloads.
     """
 
     payload: Cid
@@ -43,6 +45,7 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     accepted: tuple[Annotated[int, Meta(ge=0, lt=items.MAX_ITEMS)], ...]
     scores: tuple[Annotated[int, Meta(ge=0, le=255)], ...]
     flagged: Annotated[int, Meta(ge=0)] = 0
+    submitted: Annotated[int, Meta(ge=0, le=items.MAX_ITEMS)] = 0
 
 
 class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -82,6 +85,14 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         """Return the number of accepted items."""
         return sum(len(entry.accepted) for entry in self.entries)
 
+    def download_bytes(self) -> int:
+        """Return the most bytes that the payloads may have, including their rejected items."""
+        counts = [max(entry.submitted, len(entry.accepted)) for entry in self.entries]
+        if self.reference:
+            counts.append(self.reference.count)
+        item_bytes = items.max_bytes(self.columns)
+        return sum(items.payload_limit(item_bytes, count) for count in counts)
+
     def origin_of(self, entry: ManifestEntry) -> RowOrigin | None:
         """Return the origin of an entry's rows, or None if no network collected them."""
         return RowOrigin(self.network, entry.submission, entry.flagged) if self.network else None
@@ -117,7 +128,9 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             manifest = msgspec.convert(fields, cls)
             check_columns(manifest.columns)
             items.max_bytes(manifest.columns)
-        except (msgspec.ValidationError, InvalidDataError) as error:
+            for part in filter(None, (*manifest.entries, manifest.reference)):
+                require_unixfs(part.payload)
+        except (msgspec.ValidationError, InvalidDataError, MalformedNodeError) as error:
             raise MalformedManifestError(f"manifest: {error}") from error
         if len({entry.submission for entry in manifest.entries}) != len(manifest.entries):
             raise MalformedManifestError("a submission appears twice")

@@ -89,7 +89,7 @@ def encode(column: Column, value: Any) -> bytes:
         case "audio":
             return _encode_audio(column, value)
         case "category" if column.role == "label":
-            if value not in column.names:
+            if value not in column.indices:
                 raise ValueError(f"{value[:60]!r} is not one of {abbreviate(column.names)}")
             return str.encode(value)
     cell = _encode_string(column, value) if column.kind in ("text", "category") else _encode_list(column, value)
@@ -132,6 +132,8 @@ def _encode_number(column: Column, number: float) -> bytes:
 def _encode_array(column: Column, array: NDArray[Any]) -> bytes:
     if array.shape != column.shape or array.dtype != column.dtype:
         raise ValueError(f"the value is not an {column.describe()}")
+    if column.dtype != "float32":
+        return array.tobytes()
     if not np.isfinite(array).all():
         raise ValueError("a value is not finite")
     return np.asarray(array + 0).tobytes()
@@ -182,11 +184,11 @@ def _encode_list(column: Column, entries: Sequence[Any]) -> bytes:
         entries = [{field: each[field] for field in ChatMessage.__annotations__ if field in each} for each in entries]
     elif column.kind != "words":
         given = set(entries)
-        unknown = sorted(given.difference(column.names))
+        unknown = sorted(name for name in given if name not in column.indices)
         if unknown:
             raise ValueError(f"{unknown[0][:60]!r} is not one of {abbreviate(column.names)}")
         if column.kind == "categories":
-            entries = [name for name in column.names if name in given]
+            entries = sorted(given, key=column.indices.__getitem__)
     return msgspec.json.encode(entries)
 
 

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Sequence
 from enum import StrEnum
+from functools import cached_property
 from typing import Any, Literal, NotRequired, TypedDict
 
 import msgspec
@@ -58,7 +59,7 @@ class ChatMessage(TypedDict):
     name: NotRequired[str]
 
 
-class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, dict=True):
     """The description of a column.
 
     Attributes:
@@ -87,6 +88,11 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     scale: float = 1.0
     missing: bool = False
     date: DateOrder | None = None
+
+    @cached_property
+    def indices(self) -> dict[str, int]:
+        """The index of each of the `names`. A search in 100,000 names for each row would take minutes."""
+        return {name: index for index, name in enumerate(self.names)}
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""

@@ -1,5 +1,6 @@
 """Dataset exceptions."""
 
+from hydra_node.errors import RefusedInputError
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.system import terminal
 
@@ -10,15 +11,15 @@ SUPPORTED_TASKS = (
 """What jobs can train, for the errors that refuse anything else."""
 
 
-class MalformedSubmissionError(StorageError):
+class MalformedSubmissionError(StorageError, RefusedInputError):
     """A submission payload is invalid."""
 
 
-class MalformedManifestError(StorageError):
+class MalformedManifestError(StorageError, RefusedInputError):
     """A dataset manifest is invalid or inconsistent with its payloads."""
 
 
-class InvalidDataError(StorageError):
+class InvalidDataError(StorageError, RefusedInputError):
     """A value, column or input file cannot be used as requested."""
 
 

@@ -52,6 +52,11 @@ def max_bytes(columns: Sequence[Column]) -> int:
     return size
 
 
+def payload_limit(item_bytes: int, count: int) -> int:
+    """Return the most bytes that a payload may take, if it has `count` items of at most `item_bytes` each."""
+    return min(count * (item_bytes + OVERHEAD_BYTES) + 2**16, MAX_PAYLOAD_BYTES)
+
+
 def is_optional(column: Column) -> bool:
     """Return whether a column's value may be missing."""
     is_table_cell = column.role == "input" and column.kind in ("number", "category")
@@ -160,7 +165,7 @@ def unpack(data: bytes, *, max_items: int = MAX_ITEMS) -> tuple[Item, ...]:
     if len(data) > MAX_PAYLOAD_BYTES:
         raise MalformedSubmissionError(f"payload has {len(data)} bytes", expected=f"at most {MAX_PAYLOAD_BYTES}")
     try:
-        node = dag.decode(data, max_items + _OTHER_VALUES, allow_links=False)
+        node = dag.decode(data, max_items + _OTHER_VALUES)
     except MalformedNodeError as error:
         raise MalformedSubmissionError(f"payload: {error.what}", expected=error.expected) from error
     if not isinstance(node, dict) or set(node) != {"items"}:

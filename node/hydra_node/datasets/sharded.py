@@ -36,7 +36,7 @@ from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_column
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.datasets.lineage import DataTerms, Lineage
 from hydra_node.ipfs.ipld import dag, unixfs
-from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system import filesystem
 
@@ -158,6 +158,8 @@ def _size(value: Any) -> int:
 def open_dataset(ipfs: ContentSource, cid: Cid) -> DatasetReader:
     """Open a dataset created by `write` or by a campaign. Only the manifest is fetched, and nothing is pinned.
 
+    A manifest that this accepts links to files and directories only, so it is safe to pin within its `nbytes`.
+
     Args:
         ipfs: The source of the blocks, such as an `IpfsClient`.
         cid: CID of the manifest.
@@ -173,6 +175,8 @@ def open_dataset(ipfs: ContentSource, cid: Cid) -> DatasetReader:
     except msgspec.ValidationError as error:
         raise MalformedManifestError(f"manifest: {error}") from error
     check_columns(manifest.columns)
+    if any(partition.shards.codec is not Multicodec.DAG_PB for partition in manifest.partitions):
+        raise MalformedManifestError("manifest: a partition is not a directory of shards")
     return _ParquetDataset(ipfs, cid, manifest)
 
 
@@ -289,8 +293,7 @@ class CampaignDataset(DatasetReader):
         counts = [len(entry.accepted) for entry in manifest.entries]
         if manifest.reference:
             counts.append(manifest.reference.count)
-        most_bytes = sum(counts) * items.max_bytes(manifest.columns)
-        super().__init__(cid, manifest.columns, manifest.lineage, most_bytes, counts)
+        super().__init__(cid, manifest.columns, manifest.lineage, manifest.download_bytes(), counts)
         self._offsets: dict[int, list[int]] = {}  # by part: where its items start in the spool, and the last one ends
         self._lock = threading.Lock()
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115
@@ -314,10 +317,6 @@ class CampaignDataset(DatasetReader):
                     seen[name][values[name]] += 1
         return tuple(_completed(column, seen[column.name]) for column in self.declared_columns)
 
-    @cached_property
-    def _indices(self) -> dict[str, dict[str, int]]:
-        return {column.name: {name: index for index, name in enumerate(column.names)} for column in self.columns}
-
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
         for values in self._cells(ascending):
             yield {column.name: self._row_value(column, values[column.name]) for column in self.columns}
@@ -327,9 +326,9 @@ class CampaignDataset(DatasetReader):
             return None
         match column.kind:
             case "category":
-                return self._indices[column.name][value]
+                return column.indices[value]
             case "categories" | "tags":
-                return [self._indices[column.name][name] for name in value]
+                return [column.indices[name] for name in value]
             case "image":
                 return images.encode(value)
         return value

@@ -1,13 +1,13 @@
 """Storage exceptions."""
 
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 
 
 class StorageError(HydraError):
     """Base class for storage and dataset errors."""
 
 
-class InvalidCidError(StorageError):
+class InvalidCidError(StorageError, RefusedInputError):
     """A CID is malformed or unsupported."""
 
 
@@ -19,11 +19,11 @@ class BlockNotFoundError(StorageError):
     """A block is not in this store."""
 
 
-class MalformedNodeError(StorageError):
+class MalformedNodeError(StorageError, RefusedInputError):
     """A block matches its CID but violates its codec or the UnixFS format."""
 
 
-class TooLargeError(StorageError):
+class TooLargeError(StorageError, RefusedInputError):
     """Content is larger than the caller allows."""
 
 

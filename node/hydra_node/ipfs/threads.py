@@ -8,7 +8,7 @@ import asyncio
 import contextvars
 from collections.abc import Callable
 from functools import partial
-from typing import ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar, TypeVarTuple
 
 from hydra_node.system.threads import ShrinkingPool
 
@@ -17,10 +17,20 @@ MAX_THREADS = 16
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Args = TypeVarTuple("Args")
 _pool = ShrinkingPool(MAX_THREADS, "store")
+_decoder = ShrinkingPool(1, "decoder")
 
 
 async def to_store_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Like `asyncio.to_thread`, for a function that never waits for an `IpfsClient` or the network."""
     call = partial(function, *args, **kwargs)
     return await asyncio.get_running_loop().run_in_executor(_pool, contextvars.copy_context().run, call)
+
+
+async def to_decoding_thread(function: Callable[[*Args], T], /, *args: *Args) -> T:
+    """Call a function that decodes one block. There is one thread for all of them.
+
+    Python runs one thread at a time, so more would be no faster, and the event loop would wait for a turn behind each.
+    """
+    return await asyncio.get_running_loop().run_in_executor(_decoder, function, *args)

@@ -35,7 +35,7 @@ async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Rew
     if result is None or result.root == NO_ROOT:
         return None
     document = await asyncio.to_thread(ipfs.get_node, Cid.parse(result.evidence_cid))
-    return RewardTree.from_document(job_id, document, result.root)
+    return await asyncio.to_thread(RewardTree.from_document, job_id, document, result.root)
 
 
 async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int) -> int:

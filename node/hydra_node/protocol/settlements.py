@@ -13,14 +13,14 @@ from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.errors import HydraError
+from hydra_node.errors import RefusedInputError
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.curves import Curve
 
 
-class InvalidSettlementError(HydraError):
+class InvalidSettlementError(RefusedInputError):
     """A result's document is malformed or contradicts the result."""
 
 

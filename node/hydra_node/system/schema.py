@@ -90,7 +90,10 @@ def _fields_only(kind: type[Document]) -> type[msgspec.Struct]:
 
 
 def _convert_leniently(fields: Mapping[str, object], kind: type[T]) -> T:
-    return msgspec.convert(_with_plain_numbers(fields), kind, strict=False, builtin_types=(bytes,))
+    try:
+        return msgspec.convert(fields, kind, strict=False, builtin_types=(bytes,))
+    except ValidationError:  # only now, because looking for NumPy's scalars takes longer than converting
+        return msgspec.convert(_with_plain_numbers(fields), kind, strict=False, builtin_types=(bytes,))
 
 
 def _with_plain_numbers(value: object) -> object:

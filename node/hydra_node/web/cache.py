@@ -11,11 +11,11 @@ from typing import Any, Generic, TypeVar
 
 from cachetools import LRUCache
 
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 RETRY_DELAY = 15.0
-"""Delay before retrying a failed fetch."""
+"""Delay before retrying a failed fetch. A document that is malformed or too large is never read again."""
 MAX_ENTRIES = 256
 MAX_PENDING = 64
 ENTRY_BYTES = 2 * 2**20
@@ -63,13 +63,19 @@ class DocumentCache:
         return known
 
     def _fetch(self, read: Callable[..., T], args: tuple[Hashable, ...]) -> None:
+        retry_delay = math.inf
         try:
             loaded = Loaded(read(self._ipfs, *args))
+        except RefusedInputError as error:
+            loaded = Loaded(error=str(error)[:300])
+            log.warning("%s refused a document: %s", read.__name__, loaded.error)
         except HydraError as error:
             loaded = Loaded(error=str(error)[:300])
+            retry_delay = RETRY_DELAY
         except Exception:
             log.exception("unexpected failure of %s", read.__name__)
             loaded = Loaded(error="an unexpected error occurred; see the log")
+            retry_delay = RETRY_DELAY
         with self._lock:
-            self._cache[read, args] = loaded, time.monotonic() + RETRY_DELAY if loaded.error else math.inf
+            self._cache[read, args] = loaded, time.monotonic() + retry_delay
             self._pending.remove((read, args))

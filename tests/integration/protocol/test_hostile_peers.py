@@ -80,8 +80,8 @@ async def test_addresses_that_make_the_resolver_raise_are_ignored() -> None:
     assert not is_unicast_ip("2001:db8::1%a..b")
 
 
-def test_values_inside_a_link_count_toward_the_limit() -> None:
-    with pytest.raises(MalformedNodeError, match="too many values"):
+def test_a_link_cannot_hide_values_from_the_limit() -> None:
+    with pytest.raises(MalformedNodeError, match="invalid link"):
         dag.decode(b"\xd8\x2a" + dag.encode([0] * 1000), 100)
 
 

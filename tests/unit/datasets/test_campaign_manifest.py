@@ -38,7 +38,7 @@ def test_samples_come_in_manifest_order(memory, manifest):
 def test_manifest_links_only_the_payloads_that_it_lists(memory, manifest):
     smaller = msgspec.structs.replace(manifest, entries=manifest.entries[:1])
     node = memory.get_node(campaign_manifest.save(memory, smaller))
-    assert set(dag.links(node)) == {manifest.entries[0].payload}
+    assert set(dag.decode_with_links(dag.encode(node))[1]) == {manifest.entries[0].payload}
     assert Manifest.from_node(node) == smaller
 
 
@@ -47,7 +47,7 @@ def test_the_reference_follows_the_accepted_items(memory, manifest):
     whole = msgspec.structs.replace(manifest, reference=campaign_manifest.Reference(payload, 2))
     cid = campaign_manifest.save(memory, msgspec.structs.replace(whole, entries=whole.entries[:1]))
     np.testing.assert_array_equal(load(memory, cid).labels, [5, 7, 8, 9])
-    assert payload in dag.links(memory.get_node(cid))
+    assert payload in dag.decode_with_links(memory.block(cid))[1]
 
     miscounted = msgspec.structs.replace(manifest, reference=campaign_manifest.Reference(payload, 3))
     with pytest.raises(MalformedManifestError, match="the reference has 2 items"):

@@ -23,8 +23,7 @@ from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.compute.engine.profiler import check_memory, state_bytes
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.datasets.errors import INVALID_DATA
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -63,8 +62,8 @@ def _declining() -> Iterator[None]:
     except UnsuitableJobError:
         raise
     except HydraError as error:
-        invalid = isinstance(error, (*INVALID_CONTENT, *INVALID_DATA))
-        if isinstance(error, StorageError | RpcError | RpcUnavailableError) and not invalid:
+        may_pass = isinstance(error, StorageError | RpcError | RpcUnavailableError)
+        if may_pass and not isinstance(error, RefusedInputError):
             raise
         raise UnsuitableJobError(error.what) from error
 
@@ -82,7 +81,7 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
     inputs = disk.Inputs.of(spec, input_bytes(services.host.ipfs, spec))
     unpinned = {inputs.dataset, inputs.program} - {tags.read(store, pin)[1] for pin in store.pins()}
     # The data of earlier jobs is never evicted for a new one, which may share its base model with them.
-    if unpinned and estimate.validator_disk_bytes(spec, 2 * inputs.missing_bytes(store)) > free_disk(store):
+    if unpinned and estimate.validator_disk_bytes(spec, inputs.missing_bytes(store)) > free_disk(store):
         raise UnsuitableJobError("not enough disk space")
     pin_inputs(services.host.ipfs, spec, input_tag(job_id))
 

@@ -260,7 +260,7 @@ class CampaignJudge(Judge):
                 host, stall = self._host, self._stall_seconds
                 terms = lifecycle.opening(self._history, self.job_id).terms
                 spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
-                policy = CampaignPolicy.from_bytes(spec, digest=terms.spec_hash)
+                policy = await asyncio.to_thread(CampaignPolicy.from_bytes, spec, digest=terms.spec_hash)
                 limits = {policy.reference: payload_limit(policy.view, MAX_REFERENCE)}
                 if policy.prompts:
                     limits[policy.prompts.cid] = MAX_PROMPTS_BYTES
@@ -435,7 +435,7 @@ class CampaignJudge(Judge):
     async def _read_report(self, result: Result) -> report.ScoringReport:
         cid = Cid.parse(result.evidence_cid)
         await self._host.fetch(cid, timeout=self._stall_seconds)
-        document = await asyncio.to_thread(lambda: dag.decode(self._host.store.get(cid), allow_links=False))
+        document = await asyncio.to_thread(lambda: dag.decode(self._host.store.get(cid)))
         found = await asyncio.to_thread(report.verify, document, result.root, result.total)
         was_proposed = any(event.result == result for event in self._find(ResultProposed))
         if found.job != self.job_id or (found.challenger and was_proposed):

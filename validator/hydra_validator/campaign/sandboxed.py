@@ -243,7 +243,11 @@ def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item
 
 def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
     """Return a policy's prompts, if it has any. Blocks while it fetches them. Raises StorageError."""
-    return download_prompts(ipfs, policy, timeout=None) if policy.prompts else None
+    if not policy.prompts:
+        return None
+    prompts = download_prompts(ipfs, policy, timeout=None)
+    items.check(prompts.columns, prompts.posted)
+    return prompts
 
 
 def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes] = MappingProxyType({})) -> Models:

@@ -9,10 +9,10 @@ import contextlib
 from collections.abc import AsyncGenerator
 from functools import partial
 
-from hydra_node.ipfs.blockstore.fetching import FetchingReader
-from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError, TooLargeError
+from hydra_node.ipfs.blockstore.fetching import FetchingReader, feed_block
+from hydra_node.ipfs.errors import ContentNotFoundError, TooLargeError
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import cancel_all
 
@@ -42,11 +42,9 @@ async def read_chunks(
     ahead: dict[Cid, asyncio.Task[None]] = {}
     try:
         while (wanted := walk.wanted) is not None:
-            if wanted.codec is Multicodec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
-                raise MalformedNodeError(f"{wanted} is not part of a file")
             # Never wait for a later block: a validator that relays a malformed file has none beyond the fault.
             for each in walk.upcoming(_READ_AHEAD)[1:]:
-                if each not in ahead and each.codec is not Multicodec.DAG_CBOR and not host.store.has(each):
+                if each not in ahead and not host.store.has(each):
                     ahead[each] = asyncio.create_task(reader.prefetch([each]))
             if ahead:  # on a slow link, the others may use up the time of the first request
                 with contextlib.suppress(ContentNotFoundError):
@@ -56,6 +54,6 @@ async def read_chunks(
             allowance -= len(block)
             if allowance < 0 or len(blocks) > max_blocks:
                 raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
-            yield walk.feed(block)
+            yield await feed_block(walk, block)
     finally:
         await cancel_all(ahead.values())

@@ -15,15 +15,16 @@ from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, JobOpened
 from hydra_node.chain.contracts.lifecycle import job_state, retained_until
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import final_result
-from hydra_node.protocol.jobs.job import NoModelError, pin, pin_model
+from hydra_node.protocol.jobs.job import NoModelError, pin_model, pin_result
 from hydra_node.system import filesystem
 from hydra_validator.committee.agenda import Agenda
 from hydra_validator.committee.judge import Services, UnsuitableJobError
@@ -103,7 +104,10 @@ async def fetch_results(services: Services) -> None:
                     await _fetch_result(services, job_id)
                 agenda.finish(job_id)
             except (HydraError, OSError) as error:
-                agenda.postpone(job_id, watch.now + RETRY_SECONDS)
+                if isinstance(error, RefusedInputError):
+                    agenda.finish(job_id)
+                else:
+                    agenda.postpone(job_id, watch.now + RETRY_SECONDS)
                 services.report_job(job_id, Notice(str(error)))
         await watch.next_update()
 
@@ -124,7 +128,7 @@ async def _fetch_result(services: Services, job_id: int) -> None:
     client = services.watch.client
     tag = input_tag(job_id)
     document = _final_document(services, job_id)
-    await asyncio.to_thread(pin, services.host.ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)
+    await asyncio.to_thread(pin_result, services.host.ipfs, Cid.parse(document), tag)
     if job_state(client.history, job_id).kind == Kind.TRAINING:
         try:
             model = await pin_model(client, services.host.ipfs, job_id, tag=tag)
@@ -183,7 +187,7 @@ def keep_for_good(store: BlockStore, documents: Sequence[Cid]) -> None:
     """
     names = {pin: tags.read(store, pin) for pin in store.pins()}
     unfilled = {pin: bundle for pin, (name, bundle) in names.items() if name == _UNFILLED_BUNDLE}
-    earlier = [cid for bundle in unfilled.values() for cid in dag.links(dag.decode(store.get(bundle)))]
+    earlier = [cid for bundle in unfilled.values() for cid in decode_links(bundle, store.get(bundle))]
     # Blocks are stored by their digests. As raw ones, they are not decoded whenever the pins are checked.
     new = [Cid(Multicodec.RAW, document.digest) for document in documents]
     waiting = list(dict.fromkeys(earlier + new))

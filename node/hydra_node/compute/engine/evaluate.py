@@ -13,6 +13,7 @@ from hydra_node.compute.engine.model import FlatModel, Score
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.compute.spec import MAX_SPEC_BYTES
 
 _SORTED_MICRO_BATCHES = 16  # read at once, so that samples of similar length can share a micro-batch
 
@@ -48,11 +49,13 @@ def checkpoint_buffers(program: Program, parameters: Vector, step: int) -> list[
 
 def read_checkpoint(program: ProgramLayout, data: bytes) -> Vector:
     """Return the flat parameters in a file from `checkpoint_buffers`. Raises InvalidStateError for any other file."""
+    shapes = program.shapes()
+    # No other thread runs while the header is parsed. Escapes lengthen the spec and the names in it.
+    max_header_bytes = 3 * MAX_SPEC_BYTES + sum(12 * len(name) + 256 for name in shapes)
     try:
-        tensors, _ = serialization.load(data)
+        tensors, _ = serialization.load(data, max_header_bytes)
     except serialization.InvalidTensorsError as error:
         raise InvalidStateError(f"the checkpoint is malformed: {error}") from error
-    shapes = program.shapes()
     if {name: tensor.shape for name, tensor in tensors.items()} != shapes:
         raise InvalidStateError("the checkpoint does not match this job's model")
     return np.concatenate([tensors[name].reshape(-1) for name in shapes], dtype=np.float32)

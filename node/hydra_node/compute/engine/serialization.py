@@ -4,7 +4,7 @@ import itertools
 import json
 import math
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -25,6 +25,7 @@ _TYPES = {short: np.dtype(name) for name, short in _NAMES.items()}
 # Only exports write these. NumPy has no bfloat16, so its codes come as uint16.
 _WRITTEN_NAMES = _NAMES | {"int8": "I8", "bfloat16": "BF16", "uint16": "BF16"}
 _ALIGNMENT = 8
+_MAX_HEADER_BYTES = 10**8  # as in the safetensors library
 _METADATA = "__metadata__"
 
 Tensors = dict[str, npt.NDArray[Any]]
@@ -44,7 +45,7 @@ class TensorHeader(NamedTuple):
 
 class _Entry(msgspec.Struct):
     dtype: str
-    shape: tuple[int, ...]
+    shape: Annotated[tuple[int, ...], msgspec.Meta(max_length=64)]  # NumPy's limit
     data_offsets: tuple[int, int]
 
 
@@ -76,10 +77,12 @@ def file_header(layouts: Mapping[str, TensorHeader], metadata: Mapping[str, str]
     return len(text).to_bytes(_ALIGNMENT, "little") + text, order
 
 
-def load(data: bytes | memoryview) -> tuple[Tensors, dict[str, str]]:
+def load(data: bytes | memoryview, max_header_bytes: int = _MAX_HEADER_BYTES) -> tuple[Tensors, dict[str, str]]:
     """Return writable tensors and the metadata. The tensors alias `data` if it is writable and aligned."""
     data = memoryview(data)
     start = _ALIGNMENT + int.from_bytes(data[:_ALIGNMENT], "little")
+    if start > max_header_bytes:
+        raise InvalidTensorsError(f"a safetensors header has {start:,} bytes", expected=f"at most {max_header_bytes:,}")
     try:
         header = msgspec.json.decode(data[_ALIGNMENT:start], type=dict[str, msgspec.Raw])
         metadata = msgspec.json.decode(header.pop(_METADATA, b"{}"), type=dict[str, str])

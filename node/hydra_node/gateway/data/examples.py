@@ -9,7 +9,6 @@ from collections import defaultdict
 from itertools import chain, zip_longest
 
 from hydra_node.datasets import items
-from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.gateway.data.previews import Preview, preview_row
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
@@ -42,7 +41,7 @@ def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, view:
     cid = Cid.parse(reference)
     was_stored = store.has(cid)
     try:
-        return _read(ipfs, reference, view)
+        return read_examples(ipfs, reference, view)
     except StorageError as error:
         if not store.has(cid):
             raise  # nothing has arrived, so a retry is cheap
@@ -53,20 +52,17 @@ def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, view:
             store.discard(cid)
 
 
-def _read(ipfs: IpfsClient, reference: str, view: RowView) -> list[Example]:
+def read_examples(ipfs: IpfsClient, reference: str, view: RowView) -> list[Example]:
+    """Download a campaign's reference, and return a few rows of each class. Blocking; raises StorageError."""
     data = ipfs.cat(Cid.parse(reference), MAX_REFERENCE_BYTES, timeout=FETCH_TIMEOUT)
-    try:
-        payload = items.unpack(data)
-        items.check(view.columns, payload)
-    except MalformedSubmissionError as error:  # the cache would retry a failure, but these bytes never change
-        _log.warning("no examples from the reference %s: %s", reference, error)
-        return []
-    classes: dict[int, list[items.Item]] = defaultdict(list)
-    for item in payload:
-        classes[view.label(item)].append(item)
+    classes: dict[bytes | None, list[items.Item]] = defaultdict(list)
+    for item in items.unpack(data):
+        label = items.split(view.columns, item)[view.class_column.name] if view.class_column else None
+        classes[label].append(item)
     in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in classes.values())))
     most = MAX_RECORDINGS if view.modality == "audio" else MAX_EXAMPLES
     chosen = [item for item in in_turns if item is not None][:most]
+    items.check(view.columns, chosen)  # validators check the others, in a sandbox
     return [[_shorten(cell) for cell in preview_row(view.columns, view.cells(item), THUMBNAIL_SIDE)] for item in chosen]
 
 

@@ -1,17 +1,25 @@
 """Read-through access to the block store that fetches missing blocks from peers."""
 
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol
 
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError
+from hydra_node.ipfs.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError, TooLargeError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
-from hydra_node.ipfs.threads import to_store_thread
+from hydra_node.ipfs.threads import to_decoding_thread, to_store_thread
 
 READ_AHEAD = 16
 """Number of blocks requested at a time."""
+_LEAVES_PER_BATCH = 4096
+_BLOCK_COST = 8192
+"""The bytes of content that justify a block: requesting and storing even an empty one takes milliseconds."""
+_LINK_COST = 256
+"""The bytes of content that justify a link, which every later walk of the DAG decodes again."""
+_SPARE_COST = 5000 * (_BLOCK_COST + _LINK_COST)
+"""What a DAG may cost without any content. The dataset of a campaign links to up to 4,096 tiny submissions."""
 
 
 class Fetch(Protocol):
@@ -25,6 +33,61 @@ class Fetch(Protocol):
 
 FetchLeaves = Callable[[Cid, Sequence[Cid]], Awaitable[None]]
 """A callback that downloads the missing leaves of a root from that root's providers, but may leave some out."""
+
+
+class DagBudget:
+    """Counts the distinct blocks of one DAG while it is fetched, and stops a DAG that takes more than it may.
+
+    Blocks count whether or not they were stored before, and in an order that follows from the DAG alone. Every node
+    therefore refuses the same DAGs, whatever its store held and whatever arrived first.
+
+    Args:
+        store: The store that receives the blocks.
+        max_bytes: The most bytes in all blocks together. With 0, there is no limit of any kind.
+    """
+
+    def __init__(self, store: BlockStore, max_bytes: int = 0) -> None:
+        self._store = store
+        self._max_bytes = max_bytes
+        self._blocks = 0
+        self._bytes = 0
+        self._cost = 0
+        self._awaited: list[Cid] = []
+        self._lock = threading.Lock()
+
+    def expect(self, cids: Sequence[Cid]) -> list[Cid]:
+        """Charge for blocks before they are fetched, and return those that are missing. Blocking.
+
+        All blocks of earlier calls must have arrived. Raises TooLargeError.
+        """
+        self.count_arrivals()
+        # Only here are the counts the same on every node, because no block is under way.
+        if self._max_bytes and self._cost > _SPARE_COST + self._bytes:
+            raise TooLargeError("the content has too many blocks or links for its size", remedy="use larger files")
+        with self._lock:
+            self._cost += _BLOCK_COST * len(cids)
+            self._awaited += cids
+        self.count_arrivals()  # so that a retry does not add to an oversized download
+        return self._store.missing(cids)
+
+    def charge_links(self, count: int) -> None:
+        """Charge for the links of a node. The next call of `expect` checks the sum."""
+        self._cost += _LINK_COST * count
+
+    def count_arrivals(self) -> int:
+        """Return how many blocks are stored. Blocking; raises TooLargeError if they have more than `max_bytes`."""
+        with self._lock:
+            awaited = []
+            for cid in self._awaited:
+                try:
+                    self._bytes += self._store.size(cid)
+                    self._blocks += 1
+                except BlockNotFoundError:
+                    awaited.append(cid)
+            self._awaited = awaited
+        if self._max_bytes and self._bytes > self._max_bytes:
+            raise TooLargeError("the content is larger than declared", expected=f"at most {self._max_bytes:,} bytes")
+        return self._blocks
 
 
 class FetchingReader:
@@ -78,37 +141,55 @@ class FetchingReader:
             if wanted not in window:
                 window = walk.upcoming(READ_AHEAD)
                 await self.prefetch(window)
-            yield walk.feed(await self.get(wanted))
+            yield await feed_block(walk, await self.get(wanted))
 
-    async def fetch_dag(self, root: Cid) -> None:
-        """Fetch `root` and all its descendants.
+    async def fetch_dag(self, root: Cid, budget: DagBudget | None = None) -> None:
+        """Fetch `root` and all its descendants. Raises TooLargeError as soon as they exceed the `budget`.
 
+        This follows every link. If another party has named a dag-cbor node, check its shape with a schema first.
         Files linked from a dag-cbor node are looked up separately, since their providers may not have that node.
         """
-        files = [root] if root.codec is Multicodec.DAG_PB else await self._fetch_blocks(root, skip=Multicodec.DAG_PB)
+        budget = budget or DagBudget(self._store)
+        seen = {root}  # for all files, or many of them could each lead through the same large subtree
+        is_file = root.codec is Multicodec.DAG_PB
+        files = [root] if is_file else await self._fetch_nodes(root, Multicodec.DAG_PB, seen, budget)
         for file in files:
-            leaves = await self._fetch_blocks(file, skip=Multicodec.RAW)
-            missing = await to_store_thread(self._store.missing, leaves)
-            if self._fetch_leaves is not None and missing:
-                await self._fetch_leaves(file, missing)
-            for start in range(0, len(missing), READ_AHEAD):
-                await self.prefetch(missing[start : start + READ_AHEAD])
+            leaves = await self._fetch_nodes(file, Multicodec.RAW, seen, budget)
+            for first in range(0, len(leaves), _LEAVES_PER_BATCH):
+                missing = await to_store_thread(budget.expect, leaves[first : first + _LEAVES_PER_BATCH])
+                if self._fetch_leaves is not None and missing:
+                    await self._fetch_leaves(file, missing)
+                for start in range(0, len(missing), READ_AHEAD):
+                    await self.prefetch(missing[start : start + READ_AHEAD])
+        await to_store_thread(budget.expect, [])
 
-    async def _fetch_blocks(self, root: Cid, *, skip: Multicodec) -> list[Cid]:
-        """Fetch a DAG block by block, skipping descendants with the codec `skip`, and return the skipped CIDs."""
+    async def _fetch_nodes(self, root: Cid, skip: Multicodec, seen: set[Cid], budget: DagBudget) -> list[Cid]:
+        """Fetch a DAG block by block, except what is `seen` or has the codec `skip`, and return the skipped CIDs."""
         skipped: list[Cid] = []
-        seen = {(root.codec, root.digest)}
         frontier = [root]
+
+        def follow(cid: Cid, block: bytes) -> None:
+            links = decode_links(cid, block)
+            budget.charge_links(len(links))
+            for link in links:
+                if link not in seen:
+                    seen.add(link)
+                    destination = skipped if link.codec is skip else frontier
+                    destination.append(link)
+
         while frontier:
-            part, frontier = frontier[-READ_AHEAD:], frontier[:-READ_AHEAD]
-            await self.prefetch(part)
+            part = frontier[-READ_AHEAD:]
+            del frontier[-READ_AHEAD:]
+            await self.prefetch(await to_store_thread(budget.expect, part))
             for cid in part:
-                for link in decode_links(cid, await self.get(cid)):
-                    if (link.codec, link.digest) not in seen:
-                        seen.add((link.codec, link.digest))
-                        destination = skipped if link.codec is skip else frontier
-                        destination.append(link)
+                await to_decoding_thread(follow, cid, await self.get(cid))
         return skipped
+
+
+async def feed_block(walk: unixfs.FileWalk, block: bytes) -> bytes:
+    """Call `walk.feed` from an event loop, without decoding a node there."""
+    is_leaf = walk.wanted is not None and walk.wanted.codec is Multicodec.RAW
+    return walk.feed(block) if is_leaf else await to_decoding_thread(walk.feed, block)
 
 
 def first_error(group: ExceptionGroup[Exception]) -> Exception:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
@@ -66,6 +66,9 @@ async def _complete(store: BlockStore, reader: FetchingReader, root: Cid) -> boo
             await reader.fetch_dag(root)
             if root in await to_store_thread(store.wanted):  # it may have been removed during the fetch
                 await to_store_thread(store.pin, root)
+    except RefusedInputError as error:
+        _log.warning("%s can never be pinned, and is no longer wanted: %s", root, error)
+        await to_store_thread(store.discard, root)
     except (HydraError, OSError) as error:  # OSError covers timeouts and a full disk
         _log.warning("%s is not complete yet: %s", root, str(error) or "timed out")
         return False

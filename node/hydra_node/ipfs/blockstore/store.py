@@ -16,7 +16,7 @@ import logging
 import os
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from pathlib import Path
@@ -310,10 +310,10 @@ class BlockStore:
         """Return the size of each stored block of possibly incomplete DAGs."""
         return [self.size(cid) for root in roots for cid in walk_dag(root, self._available_links) if self.has(cid)]
 
-    def _links(self, cid: Cid) -> list[Cid]:
+    def _links(self, cid: Cid) -> Sequence[Cid]:
         return decode_links(cid, self._read(cid))
 
-    def _available_links(self, cid: Cid) -> list[Cid]:
+    def _available_links(self, cid: Cid) -> Sequence[Cid]:
         """Return a block's links, or an empty list if it is missing or corrupt."""
         try:
             return self._links(cid)

@@ -1,156 +1,179 @@
-"""The dag-cbor codec (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
+"""The dag-cbor codec (ipld.io/specs/codecs/dag-cbor), with `Cid` links and bounded decoding.
 
-import re
-from dataclasses import dataclass
-from typing import Any, TypeAlias, Union, cast
+Every item starts with a header: a major type, and a number that is the item's value, size or count (RFC 8949). A value
+has exactly one valid encoding, and the decoder refuses all others, so equal nodes have equal CIDs.
 
-import dag_cbor
-import multiformats
-from dag_cbor.encoding import CBOREncodingError
+Other parties choose the bytes, so decoding reads each byte once and stops at the first fault. It is written in Python
+on purpose: a thread that runs Python lets the event loop take turns, which a long call into C does not. Decision 0198
+compares the libraries.
+"""
+
+import math
+import struct
+from typing import TypeAlias, Union
 
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld.cid import Cid
 
 Node: TypeAlias = Union[bool, int, float, str, bytes, Cid, "list[Node]", "dict[str, Node]", None]
 
-DEFAULT_MAX_VALUES = 2_000_000
+MAX_VALUES = 1_000_000
+"""The most values in a node. The largest campaign's manifest has fewer: two for each accepted item."""
+MAX_CONTAINERS = 150_000
+"""The most lists and maps in a node. Python's garbage collector stops all threads while it visits them."""
 MAX_DEPTH = 32
-MAX_KEY_BYTES = 1024
-_BYTES, _TEXT, _LIST, _MAP, _TAG = range(2, 7)  # CBOR major types (RFC 8949, section 3.1)
-_LINK = re.compile(rb"\xd8\x2a\x58\x25\x00(?P<cid>\x01.{35})", re.DOTALL)
-_TAG_NODE = re.compile(
-    rb"\xa2\x63tag(?P<header>[\x60-\x77]|\x78.)(?P<name>.{0,255})\x64file" + _LINK.pattern, re.DOTALL
-)
-_LINK_LIST = re.compile(rb"(?P<header>[\x81-\x97]|\x98.)(?P<links>(?:" + _LINK.pattern + rb"){1,255})", re.DOTALL)
+# An empty list is one byte, but is slow to build. The smallest list that Hydra repeats takes six bytes.
+_BYTES_PER_CONTAINER = 6
+_SPARE_CONTAINERS = 1024
+_UNSIGNED, _NEGATIVE, _BYTES, _TEXT, _LIST, _MAP, _TAG, _SIMPLE = range(8)  # the major types
+_LINK_TAG = 42
+_LINK_PREFIXES = (b"\x58\x25\0", b"\x58\x23\0")  # the header of a byte string with a CIDv1 or CIDv0, and a zero
+_WORDS = {False: 0xF4, True: 0xF5, None: 0xF6}
+_CONSTANTS: dict[int, Node] = {header: word for word, header in _WORDS.items()}
+"""The values that consist of their header alone, by that header."""
+_CONSTANTS |= {32 * _BYTES: b"", 32 * _TEXT: ""}
+_CONSTANTS |= {32 * _UNSIGNED + number: number for number in range(24)}
+_CONSTANTS |= {32 * _NEGATIVE + number: -1 - number for number in range(24)}
+_FLOAT_HEADER = 0xFB
+_FLOAT = struct.Struct(">d")
+_LONG_NUMBERS = {24: (1, 24), 25: (2, 2**8), 26: (4, 2**16), 27: (8, 2**32)}
+"""For each header that is followed by its number: the width of that number in bytes, and its least valid value."""
 
 
-def encode(node: Node) -> bytes:
+def encode(node: Node) -> bytes:  # noqa: PLR0911  one for each type
     """Encode canonical dag-cbor. Raises MalformedNodeError for NaN and unsupported types."""
-    try:
-        return dag_cbor.encode(cast(Any, _to_library(node)))
-    except (CBOREncodingError, TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise MalformedNodeError(f"value cannot be written as dag-cbor ({error})") from error
+    match node:
+        case None | bool():
+            return bytes([_WORDS[node]])
+        case int() if -(2**64) <= node < 2**64:
+            return _header(_UNSIGNED, node) if node >= 0 else _header(_NEGATIVE, -1 - node)
+        case float() if math.isfinite(node):
+            return bytes([_FLOAT_HEADER]) + _FLOAT.pack(node)
+        case bytes():
+            return _header(_BYTES, len(node)) + node
+        case str():
+            text = node.encode()
+            return _header(_TEXT, len(text)) + text
+        case Cid():
+            return _header(_TAG, _LINK_TAG) + encode(b"\0" + bytes(node))
+        case list() | tuple():
+            return b"".join([_header(_LIST, len(node)), *map(encode, node)])
+        case dict() if all(isinstance(key, str) for key in node):
+            # A key's encoding starts with its length, so this puts shorter keys first, as the format demands.
+            entries = sorted((encode(key), encode(value)) for key, value in node.items())
+            return b"".join([_header(_MAP, len(node)), *(part for entry in entries for part in entry)])
+    raise MalformedNodeError(f"{node!r:.80} cannot be written as dag-cbor")
 
 
-def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES, *, allow_links: bool = True) -> Node:
-    """Decode canonical dag-cbor with at most `max_values` values. Raises MalformedNodeError.
+def _header(kind: int, number: int) -> bytes:
+    for code, (width, least) in reversed(_LONG_NUMBERS.items()):
+        if number >= least:
+            return bytes([32 * kind + code]) + number.to_bytes(width)
+    return bytes([32 * kind + number])
 
-    Pass `allow_links=False` for formats without links, which are far slower to decode than other values.
+
+def decode(data: bytes, max_values: int = MAX_VALUES) -> Node:
+    """Decode canonical dag-cbor. A large node takes half a second, so do not call this in an event loop.
+
+    Raises:
+        MalformedNodeError: The data is not canonical dag-cbor, links to an unsupported CID, is nested too deeply, or
+            has more than `max_values` values or too many lists and maps.
     """
-    try:
-        _check_bounds(data, max_values, allow_links)
-        return _decode_pins(bytes(data)) or _from_library(dag_cbor.decode(bytes(data)))
-    except InvalidCidError as error:
-        raise MalformedNodeError(f"invalid link in dag-cbor: {error.what}", expected=error.expected) from error
-    except (MalformedNodeError, MemoryError):  # the latter says nothing about the data
-        raise
-    # dag_cbor leaks low-level exceptions on malicious input, such as lengths that overflow a machine word
-    # and empty CIDs.
-    except Exception as error:
-        reason = str(error).splitlines()[0] if str(error) else type(error).__name__
-        raise MalformedNodeError(f"not canonical dag-cbor ({reason})") from error
+    return _Reader(data, max_values).read_node()
 
 
-def _decode_pins(data: bytes) -> Node:
-    """Return the node of a named pin or a list of links, or None for any other data.
-
-    A node reads all of its pins when it starts, and the library takes a millisecond for each link.
-    """
-    if (found := _TAG_NODE.fullmatch(data)) and found["header"] == _header(_TEXT, len(found["name"])):
-        return {"tag": found["name"].decode(), "file": Cid.from_bytes(found["cid"])}
-    if found := _LINK_LIST.fullmatch(data):
-        cids = _LINK.findall(found["links"])
-        if found["header"] == _header(_LIST, len(cids)):
-            return [Cid.from_bytes(cid) for cid in cids]
-    return None
+def decode_with_links(data: bytes) -> tuple[Node, list[Cid]]:
+    """Like `decode`, and also return the node's CIDs in order of appearance."""
+    reader = _Reader(data, MAX_VALUES)
+    return reader.read_node(), reader.links
 
 
-def _header(kind: int, size: int) -> bytes:
-    """Return the canonical header of an item whose size is below 256."""
-    return bytes([32 * kind + size]) if size < 24 else bytes([32 * kind + 24, size])
+class _Reader:
+    """The state of one decoding: what it may still create, and the `links` that it has found."""
 
+    def __init__(self, data: bytes, max_values: int) -> None:
+        self.links: list[Cid] = []
+        self._data = bytes(data)
+        self._values_left = max_values
+        self._containers_left = min(_SPARE_CONTAINERS + len(data) // _BYTES_PER_CONTAINER, MAX_CONTAINERS)
 
-@dataclass(slots=True)
-class _Container:
-    """An open list, map or tag, and the number of keys and values that it still lacks."""
+    def read_node(self) -> Node:
+        try:
+            (node,), end = self._read_values(position=0, count=1, depth=0)
+        except InvalidCidError as error:
+            raise MalformedNodeError(f"invalid link in dag-cbor: {error.what}", expected=error.expected) from error
+        except (IndexError, KeyError, UnicodeDecodeError, struct.error) as error:
+            raise MalformedNodeError("not canonical dag-cbor (it has an invalid or truncated value)") from error
+        if end != len(self._data):
+            raise MalformedNodeError("not canonical dag-cbor (it is truncated or has trailing bytes)")
+        return node
 
-    kind: int
-    left: int
-
-
-def _check_bounds(data: bytes, max_values: int, allow_links: bool) -> None:
-    """Scan the headers without building values. The library's errors copy invalid text once per level of nesting."""
-    position = 0
-    containers = [_Container(_LIST, 1)]
-    while containers and position < len(data):
-        kind, size, position = _scan_item(data, position)
-        parent = containers[-1]
-        is_key = parent.kind == _MAP and parent.left % 2 == 0
-        if is_key and size > MAX_KEY_BYTES:
-            raise MalformedNodeError("dag-cbor holds a long key", expected=f"at most {MAX_KEY_BYTES} bytes")
-        if kind == _TAG and not allow_links:
-            raise InvalidCidError("the node contains a link", expected="none")
-        parent.left -= 1
-        if parent.kind != _TAG:  # a link and its content count as one value
-            max_values -= 1
-        if max_values < 0:
+    def _read_values(self, position: int, count: int, depth: int) -> tuple[list[Node], int]:  # noqa: C901, PLR0912
+        """Return the `count` values of a container that start at `position`, and the position after them."""
+        # A container is charged for the values that it declares, before any of them is read.
+        self._values_left -= count
+        self._containers_left -= 1
+        if self._values_left < 0 or self._containers_left < 0:
             raise MalformedNodeError("dag-cbor holds too many values")
-        if kind in (_LIST, _MAP, _TAG):
-            children = {_LIST: size, _MAP: 2 * size, _TAG: 1}[kind]
-            containers.append(_Container(kind, children))
-        if len(containers) > MAX_DEPTH + 1:
+        if depth > MAX_DEPTH:
             raise MalformedNodeError("dag-cbor is nested too deeply", expected=f"at most {MAX_DEPTH} levels")
-        while containers and not containers[-1].left:
-            containers.pop()
-    if containers or position != len(data):
-        raise MalformedNodeError("not canonical dag-cbor (it is truncated or has trailing bytes)")
+
+        # A value may be a single byte, so the common ones are read in this loop: a call would triple their cost.
+        data = self._data
+        values: list[Node] = []
+        value: Node
+        for _ in range(count):
+            header = data[position]
+            position += 1
+            if header in _CONSTANTS:
+                values.append(_CONSTANTS[header])
+                continue
+            kind = header // 32
+            number = header % 32
+            if number >= 24:
+                width, least = _LONG_NUMBERS[number]
+                number = data[position] if width == 1 else int.from_bytes(data[position : position + width])
+                position += width
+                if number < least and header != _FLOAT_HEADER:
+                    raise MalformedNodeError("not canonical dag-cbor (a number is padded)")
+            if kind <= _NEGATIVE:
+                value = number if kind == _UNSIGNED else -1 - number
+            elif kind <= _TEXT:
+                content = data[position : position + number]
+                value = content if kind == _BYTES else content.decode()
+                position += number
+            elif kind == _LIST:
+                value, position = self._read_values(position, number, depth + 1)
+            elif kind == _MAP:
+                self._containers_left -= 1  # a map costs twice as much as a list
+                keys_and_values, position = self._read_values(position, 2 * number, depth + 1)
+                value = _to_map(keys_and_values)
+            elif kind == _TAG and number == _LINK_TAG:
+                value, position = self._read_link(position)
+            elif header == _FLOAT_HEADER and math.isfinite(real := _FLOAT.unpack_from(data, position - _FLOAT.size)[0]):
+                value = real
+            else:
+                raise MalformedNodeError("dag-cbor holds an unknown tag, or a number that is short or not finite")
+            values.append(value)
+        return values, position
+
+    def _read_link(self, position: int) -> tuple[Cid, int]:
+        start = position + len(_LINK_PREFIXES[0])
+        if self._data[position:start] not in _LINK_PREFIXES:
+            raise InvalidCidError("it is no supported CID", expected="raw, dag-pb or dag-cbor with sha2-256")
+        end = start - 1 + self._data[position + 1]
+        self.links.append(Cid.from_bytes(self._data[start:end]))
+        return self.links[-1], end
 
 
-def _scan_item(data: bytes, position: int) -> tuple[int, int, int]:
-    """Return the major type and size of the CBOR item at `position`, and the position of the next header."""
-    kind, size = divmod(data[position], 32)
-    position += 1
-    if 24 <= size < 28:  # the size follows in 1, 2, 4 or 8 bytes
-        width = 2 ** (size - 24)
-        size = int.from_bytes(data[position : position + width])
-        position += width
-    if kind == _TEXT:
-        str(data[position : position + size], "utf-8")  # raises for invalid text
-    if kind in (_BYTES, _TEXT):
-        position += size
-    return kind, size, position
-
-
-def links(node: Node) -> list[Cid]:
-    """Return the CIDs in a node, in order of appearance."""
-    found: list[Cid] = []
-    pending: list[Node] = [node]
-    while pending:
-        value = pending.pop()
-        if isinstance(value, Cid):
-            found.append(value)
-        elif isinstance(value, dict):
-            pending.extend(reversed(list(value.values())))
-        elif isinstance(value, list):
-            pending.extend(reversed(value))
-    return found
-
-
-def _to_library(node: Node) -> object:
-    if isinstance(node, Cid):
-        return multiformats.CID.decode(bytes(node))
-    if isinstance(node, list | tuple):
-        return [_to_library(item) for item in node]
-    if isinstance(node, dict):
-        return {key: _to_library(value) for key, value in node.items()}
-    return node
-
-
-def _from_library(value: object) -> Node:
-    if isinstance(value, multiformats.CID):
-        return Cid.from_bytes(bytes(value))
-    if isinstance(value, list):
-        return [_from_library(item) for item in value]
-    if isinstance(value, dict):
-        return {key: _from_library(item) for key, item in value.items()}
-    return cast(Node, value)
+def _to_map(keys_and_values: list[Node]) -> dict[str, Node]:
+    entries = {}
+    previous = (-1, "")
+    for place in range(0, len(keys_and_values), 2):
+        key = keys_and_values[place]
+        # Texts of equal size in UTF-8 compare as their bytes do.
+        if not isinstance(key, str) or (rank := (len(key.encode()), key)) <= previous:
+            raise MalformedNodeError("not canonical dag-cbor (the keys of a map are not texts in ascending order)")
+        entries[key] = keys_and_values[place + 1]
+        previous = rank
+    return entries

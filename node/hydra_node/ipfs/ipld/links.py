@@ -1,16 +1,50 @@
 """Codec-independent link extraction and DAG traversal."""
 
+import re
+import threading
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+
+from cachetools import LRUCache
 
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
+# Fetching, pinning and collecting garbage all walk the same manifests, whose other values are slow to read.
+_known_links = LRUCache[bytes, Sequence[Cid]](65_536, lambda links: 1 + len(links))  # a block has fewer
+_known_links_lock = threading.Lock()
+_DIGEST_IN_CID = re.compile(rb"(?:\x01[\x55\x70\x71]|\x0a\x22|\x23\0)\x12\x20(.{32})", re.DOTALL)
+"""A CIDv1, or a CIDv0 after the header that dag-pb or dag-cbor gives it."""
 
-def decode_links(cid: Cid, data: bytes) -> list[Cid]:
-    """Return the links of a verified block, in order. Raises MalformedNodeError."""
+
+def decode_links(cid: Cid, data: bytes) -> Sequence[Cid]:
+    """Return the CIDs that a verified block links to, in order. Blocking; raises MalformedNodeError."""
     if cid.codec is Multicodec.DAG_PB:
         return [link.cid for link in unixfs.decode_dag_pb(data).links]
-    return dag.links(dag.decode(data)) if cid.codec is Multicodec.DAG_CBOR else []
+    if cid.codec is Multicodec.RAW:
+        return []
+    with _known_links_lock:
+        known = _known_links.get(cid.digest)
+    return decode_node(cid, data)[1] if known is None else known
+
+
+def decode_node(cid: Cid, data: bytes) -> tuple[dag.Node, Sequence[Cid]]:
+    """Return the value and the distinct links of a verified dag-cbor block. Blocking; raises MalformedNodeError."""
+    node, links = dag.decode_with_links(data)
+    distinct = tuple(dict.fromkeys(links))
+    with _known_links_lock:
+        _known_links[cid.digest] = distinct
+    return node, distinct
+
+
+def probable_links(cid: Cid, data: bytes) -> set[bytes]:
+    """Return the digests of the blocks that a block seems to link to, without decoding it.
+
+    Other values can look like links, so the result is only good for a guess, such as whom to ask for those blocks.
+    """
+    if cid.codec is Multicodec.RAW:
+        return set()
+    return {found[1] for found in islice(_DIGEST_IN_CID.finditer(data), unixfs.MAX_LINKS)}
 
 
 def walk_dag(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:

@@ -29,6 +29,7 @@ _Field = descriptor_pb2.FieldDescriptorProto
 
 MAX_LINKS = 8192
 """The most links in a node, which bounds its decoding time. The largest unsharded directory has fewer."""
+_MAX_LINK_BYTES = 64 * MAX_LINKS
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +83,18 @@ _PBNode = message_class(
 )
 
 
+_Skimmed = message_class(
+    "hydra.skimmed",
+    {"Skimmed": {"first": (1, _Field.TYPE_BYTES, _OPTIONAL, ""), "second": (2, _Field.TYPE_BYTES, _OPTIONAL, "")}},
+    "Skimmed",
+)
+"""Any message, read without building its repeated fields.
+
+The parser builds those before they can be counted, and no other thread runs meanwhile. So a node is skimmed first, to
+bound all that is not its data.
+"""
+
+
 def encode_dag_pb(links: Sequence[Link], data: bytes | None) -> bytes:
     head = _PBNode()
     for link in links:
@@ -93,9 +106,11 @@ def encode_dag_pb(links: Sequence[Link], data: bytes | None) -> bytes:
 
 
 def decode_dag_pb(block: bytes) -> PbNode:
-    """Decode a node. Raises MalformedNodeError if it is invalid or links to an unsupported CID."""
+    """Decode a node. Raises MalformedNodeError if it is invalid, or links to anything but raw or dag-pb."""
     node = _PBNode()
     try:
+        if len(block) - len(_Skimmed.FromString(block).first) > _MAX_LINK_BYTES:
+            raise MalformedNodeError("dag-pb node has too many links", expected=f"at most {_MAX_LINK_BYTES} bytes")
         node.ParseFromString(block)
     except DecodeError as error:
         raise MalformedNodeError(f"not a dag-pb node ({error})") from error
@@ -107,6 +122,9 @@ def decode_dag_pb(block: bytes) -> PbNode:
         raise MalformedNodeError(f"invalid link in dag-pb: {error.what}", expected=error.expected) from error
     except UnicodeDecodeError as error:
         raise MalformedNodeError("a link's name in dag-pb is not UTF-8") from error
+    # Otherwise a file or a folder could bring along dag-cbor whose shape no schema has checked.
+    if any(link.cid.codec is Multicodec.DAG_CBOR for link in links):
+        raise MalformedNodeError("dag-pb links to a dag-cbor node", expected="only files and directories")
     return PbNode(links, node.Data if node.HasField("Data") else None)
 
 
@@ -119,6 +137,9 @@ MAX_DEPTH = 16
 # These two bound the size of a file's blocks, or padding would defeat every limit on the size of its content.
 _MAX_OVERHEAD = 4
 _SPARE_BYTES = 64 * 1024
+# These two bound the number of a file's blocks, each of which costs a request however small or often repeated it is.
+_MIN_MEAN_BLOCK_BYTES = 32 * 1024
+_SPARE_BLOCKS = 32
 
 Put = Callable[[Cid, bytes], object]
 Get = Callable[[Cid], bytes]
@@ -265,16 +286,25 @@ def _put_node(put: Put, links: Sequence[Link], data: bytes, version: int) -> tup
     return cid, len(block) + sum(link.total_size for link in links)
 
 
+def require_unixfs(cid: Cid) -> Cid:
+    """Return `cid` if it can name a file or a directory, which link to nothing else. Raises MalformedNodeError."""
+    if cid.codec is Multicodec.DAG_CBOR:
+        raise MalformedNodeError(f"{cid} is a {cid.codec.name} node", expected="a UnixFS file or directory")
+    return cid
+
+
 def read_node(cid: Cid, block: bytes) -> FsNode:
     """Decode a verified block as UnixFS. Raises MalformedNodeError."""
     if cid.codec is Multicodec.RAW:
         return FsNode(UnixfsKind.FILE, block, len(block), (), ())
-    if cid.codec is not Multicodec.DAG_PB:
-        raise MalformedNodeError(f"{cid} is a {cid.codec.name} node", expected="a UnixFS file or directory")
+    require_unixfs(cid)
     node = decode_dag_pb(block)
     message = _UnixFs()
     try:
-        message.ParseFromString(node.data or b"")
+        data = node.data or b""
+        if len(data) - len(_Skimmed.FromString(data).second) > 10 * MAX_LINKS:  # a block size takes up to ten bytes
+            raise ValueError("it has too many block sizes")
+        message.ParseFromString(data)
         kind = UnixfsKind(message.Type)
     except (DecodeError, ValueError) as error:
         raise MalformedNodeError(f"{cid} is not a UnixFS node ({error})") from error
@@ -307,11 +337,13 @@ class FileWalk:
     """A sans-IO reader of a file, which checks each block against the size that its parent declares.
 
     While `wanted` is not None, pass that block (verified) to `feed`, which returns the next, possibly empty, chunk.
-    Raises MalformedNodeError, or TooLargeError if the root declares more than `max_bytes`.
+    Raises MalformedNodeError, or TooLargeError if the root declares more than `max_bytes` or the blocks are tiny.
     """
 
     def __init__(self, cid: Cid, max_bytes: int | None = None) -> None:
+        require_unixfs(cid)
         self._stack = [_PendingBlock(cid, None, 0)]
+        self._blocks_left = _SPARE_BLOCKS
         self._max_bytes = max_bytes
         self._allowance = _SPARE_BYTES
 
@@ -334,9 +366,13 @@ class FileWalk:
             raise MalformedNodeError(f"{pending.cid} has {node.size} bytes", expected=f"{pending.size} per its parent")
         if pending.size is None:
             self._allowance += _MAX_OVERHEAD * node.size
+            self._blocks_left += node.size // _MIN_MEAN_BLOCK_BYTES
         self._allowance -= len(block)
         if self._allowance < 0:
             raise MalformedNodeError(f"the file's blocks take more than {_MAX_OVERHEAD} times its size")
+        self._blocks_left -= len(node.links)
+        if self._blocks_left < 0:
+            raise TooLargeError("the file is split into tiny blocks", remedy="add it with the default chunker")
         if node.links and pending.depth >= MAX_DEPTH:
             raise MalformedNodeError(f"the file's DAG is deeper than {MAX_DEPTH} levels")
         children = zip(node.links, node.block_sizes, strict=True)

@@ -30,6 +30,7 @@ from hydra_node.ipfs.errors import (
 )
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
+from hydra_node.ipfs.ipld.links import decode_node
 from hydra_node.ipfs.ipld.unixfs import UnixfsKind, import_tree, walk_tree
 
 MAX_LISTING_BYTES = 4 * MAX_BLOCK_BYTES  # of the root blocks of a directory's entries, which state their sizes
@@ -214,13 +215,15 @@ class IpfsClient:
             return False
         return writer.finish().cid == cid
 
-    def ls(self, cid: Cid) -> list[DirectoryEntry]:
+    def ls(self, cid: Cid, max_entries: int = unixfs.MAX_LINKS) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file. Raises as `cat` does."""
         if cid.codec is not Multicodec.DAG_PB:
             return []
         node = unixfs.read_node(cid, self.block(cid))
         if node.kind is not UnixfsKind.DIRECTORY:
             return []
+        if len(node.links) > max_entries:
+            raise TooLargeError(f"{cid} has {len(node.links):,} entries", expected=f"at most {max_entries:,}")
         entries = []
         allowance = MAX_LISTING_BYTES
         timer = _StallTimer(cid, self.timeout)
@@ -250,7 +253,7 @@ class IpfsClient:
 
     def get_node(self, cid: Cid, *, timeout: float | None = None) -> dag.Node:
         """Return a verified, decoded dag-cbor node. Raises CorruptBlockError or MalformedNodeError."""
-        return dag.decode(self.block(cid, timeout=timeout))
+        return decode_node(cid, self.block(cid, timeout=timeout))[0]
 
     def put_block(self, cid: Cid, data: bytes, *, pin: bool = False) -> Cid:
         """Store a block and return its CID. Raises CorruptBlockError if `data` does not match `cid`."""
@@ -292,8 +295,8 @@ class IpfsClient:
     def pin(self, cid: Cid, *, max_bytes: int = 0, name: str = "", timeout: float | None = None) -> None:
         """Pin content recursively, fetching any missing blocks.
 
-        The embedded node raises TooLargeError if the distinct blocks exceed `max_bytes`, however many of them it had
-        before. Only Kubo records the pin's `name`.
+        The embedded node raises TooLargeError if the distinct blocks exceed `max_bytes`, or are too many for their
+        size, however many of them it had before. Only Kubo records the pin's `name`.
         """
         timer = _StallTimer(cid, self._seconds(timeout))
         options = self._options(timeout, {"progress": "true", "max-bytes": str(max_bytes), "name": name}, streamed=True)

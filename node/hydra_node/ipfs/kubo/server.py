@@ -17,7 +17,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.typedefs import Handler
 
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.blockstore.fetching import Fetch, FetchingReader, FetchLeaves
+from hydra_node.ipfs.blockstore.fetching import DagBudget, Fetch, FetchingReader, FetchLeaves
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError, TooLargeError
 from hydra_node.ipfs.http_listener import listen
@@ -146,16 +146,15 @@ class KuboRpcServer:
     async def _pin_add(self, request: web.Request) -> web.StreamResponse:
         """Fetch and pin a DAG. The response has a line with the progress every second, and ends with the outcome."""
         cid = _argument(request)
-        limit = int(request.query.get("max-bytes", 0))  # not in Kubo's API; the sizes that a DAG declares may be false
-        if limit:
-            await self._count_blocks(cid, limit)  # so that retries do not add to an oversized download
+        # Kubo's API has no such limit. It applies to what arrives, since the sizes that a DAG declares may be false.
+        budget = DagBudget(self._store, int(request.query.get("max-bytes", 0)))
         response = web.StreamResponse(headers={"Content-Type": "application/json", "X-Chunked-Output": "1"})
         await response.prepare(request)
-        pinning = asyncio.create_task(self._pin(cid, limit))
+        pinning = asyncio.create_task(self._pin(cid, budget))
         try:
             await asyncio.wait([pinning], timeout=PROGRESS_SECONDS)
             while not pinning.done():
-                await response.write(_line({"Progress": await self._count_blocks(cid, limit)}))
+                await response.write(_line({"Progress": await to_store_thread(budget.count_arrivals)}))
                 await asyncio.wait([pinning], timeout=PROGRESS_SECONDS)
             pinning.result()
             await response.write_eof(_line({"Pins": [str(cid)]}))
@@ -168,19 +167,8 @@ class KuboRpcServer:
             await asyncio.gather(pinning, return_exceptions=True)
         return response
 
-    async def _count_blocks(self, root: Cid, limit: int) -> int:
-        """Count the stored blocks of a DAG. Raises TooLargeError if they exceed a nonzero `limit` in bytes."""
-        sizes = await to_store_thread(self._store.present_sizes, [root])
-        if limit and sum(sizes) > limit:
-            raise TooLargeError(f"{root} is larger than declared", expected=f"at most {limit:,} bytes")
-        return len(sizes)
-
-    async def _pin(self, cid: Cid, limit: int) -> None:
-        await self._reader.fetch_dag(cid)
-        if limit:
-            # The earlier counts only stop a download early. Without this one, a DAG that arrives between two of them
-            # would be pinned here, and refused by a node that already had it.
-            await self._count_blocks(cid, limit)
+    async def _pin(self, cid: Cid, budget: DagBudget) -> None:
+        await self._reader.fetch_dag(cid, budget)
         await to_store_thread(self._store.pin, cid)
 
     async def _pin_rm(self, request: web.Request) -> web.StreamResponse:

@@ -25,10 +25,10 @@ from cachetools import FIFOCache, TTLCache
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError, StorageError
+from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
-from hydra_node.ipfs.ipld.links import decode_links
-from hydra_node.ipfs.threads import to_store_thread
+from hydra_node.ipfs.ipld.links import probable_links
+from hydra_node.ipfs.threads import to_decoding_thread, to_store_thread
 from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerError, RemoteError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
@@ -53,6 +53,7 @@ PIN_POLL_SECONDS = 0.2
 MAX_BANS = 4096
 BAN_SECONDS = 30 * 86_400.0
 MAX_PARENTS = 65536
+_LINKS_PER_TURN = 256
 MAX_FALLBACK_PEERS = 16
 LOOKUP_SECONDS = 10.0
 MIN_PROGRESS = 32 * 1024
@@ -266,11 +267,12 @@ class BlockExchange:
         self._recent = list(dict.fromkeys([source, *self._recent]))[:MAX_FALLBACK_PEERS]
         # In a long list of candidates, most are mere connections that would delay every child block.
         holders = (source, *providers) if len(providers) <= MAX_FALLBACK_PEERS else (source,)
-        with contextlib.suppress(MalformedNodeError):  # whoever reads the block reports that
-            for child in await to_store_thread(decode_links, cid, block):
-                # Anybody can link to another's blocks, which must not displace the peers that really have them.
-                earlier = self._parents.get(child.digest, ())[:MAX_FALLBACK_PEERS]
-                self._parents[child.digest] = tuple(dict.fromkeys((*earlier, *holders)))
+        for number, child in enumerate(await to_decoding_thread(probable_links, cid, block), 1):
+            # Anybody can link to another's blocks, which must not displace the peers that really have them.
+            earlier = self._parents.get(child, ())[:MAX_FALLBACK_PEERS]
+            self._parents[child] = tuple(dict.fromkeys((*earlier, *holders)))
+            if number % _LINKS_PER_TURN == 0:
+                await asyncio.sleep(0)  # lets other tasks run
         await to_store_thread(self._store.put, cid, block)
 
     # Serving

@@ -43,7 +43,7 @@ _SMALLER = "lower --items, --max-items, --max-submissions or the size of an item
 
 def payload_limit(view: RowView, count: int) -> int:
     """Return the most bytes that `count` packed items may take."""
-    return min(count * (view.item_bytes + items.OVERHEAD_BYTES) + 2**16, items.MAX_PAYLOAD_BYTES)
+    return items.payload_limit(view.item_bytes, count)
 
 
 @dataclass(frozen=True, slots=True)

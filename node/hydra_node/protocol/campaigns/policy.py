@@ -11,7 +11,7 @@ from msgspec import Meta, ValidationError
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.lineage import Lineage
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.protocol.campaigns.view import MIN_PICTURE_SIDE, RowView
 from hydra_node.protocol.campaigns.wants import MAX_WANTS, WantedGroup, check_wants
 from hydra_node.system.schema import Document
@@ -34,7 +34,7 @@ A small submission of junk can pass by luck, and most easily in a table, whose l
 """
 
 
-class InvalidPolicyError(HydraError):
+class InvalidPolicyError(RefusedInputError):
     """A campaign policy is malformed or does not match its on-chain hash."""
 
 

@@ -63,8 +63,8 @@ class Prompts:
         return sum(len(prompt) + _BYTES_PER_ENTRY for prompt in self.posted)
 
     def row(self, index: int) -> Cells:
-        """Return the values of a prompt by column name."""
-        return items.parse(self.columns, self.posted[index])
+        """Return the values of a prompt by column name. Raises InvalidDataError if the prompt is malformed."""
+        return items.decode(self.columns, self.posted[index])
 
     def prompt_in(self, item: Item) -> Item:
         """Return the sponsor's part of a complete row. Raises InvalidDataError."""
@@ -88,7 +88,9 @@ class Prompts:
 
 
 def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | None = FETCH_TIMEOUT) -> Prompts:
-    """Fetch and check the prompts of a policy that has some. Blocking.
+    """Fetch the prompts of a policy that has some. Blocking.
+
+    The values of a prompt are checked when `Prompts.row` reads them. Validators check all prompts, in a sandbox.
 
     Raises:
         StorageError: They are unavailable or too large.
@@ -101,5 +103,4 @@ def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | 
     distinct = len(set(prompts.posted))
     if distinct != declared.count:
         raise MalformedSubmissionError(f"the campaign has {distinct} distinct prompts", expected=str(declared.count))
-    items.check(prompts.columns, prompts.posted)
     return prompts

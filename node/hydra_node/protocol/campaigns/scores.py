@@ -6,7 +6,7 @@ from typing import Annotated, Self
 
 from msgspec import Meta, ValidationError, field
 
-from hydra_node.errors import HydraError
+from hydra_node.errors import RefusedInputError
 from hydra_node.protocol.campaigns.coverage import GroupCounts
 from hydra_node.protocol.campaigns.wants import MAX_GROUPS
 from hydra_node.system.schema import Document
@@ -26,7 +26,7 @@ class Standing(IntEnum):
     INVITED = 1
 
 
-class InvalidScoresError(HydraError):
+class InvalidScoresError(RefusedInputError):
     """A scoring report is malformed, or does not lead to the result that it is shown for."""
 
 

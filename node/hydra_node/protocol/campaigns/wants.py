@@ -127,6 +127,7 @@ def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
     """Raise HydraError or InvalidDataError unless every condition can be tested on a campaign's items."""
     subjects = _subjects(view)
     class_names = view.class_names
+    known_classes = set(class_names)
     columns = {column.name: column for column in view.columns}
     for condition in chain.from_iterable(want.conditions for want in wants):
         subject = subjects.get(condition.subject)
@@ -140,9 +141,9 @@ def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
         elif subject is _Subject.CATEGORY:
             column = columns[condition.subject]
             items.encode([column], {column.name: condition.value})
-            if condition.value not in column.names and _STRAY_SYNTAX.search(condition.value):
+            if condition.value not in column.indices and _STRAY_SYNTAX.search(condition.value):
                 raise HydraError(invalid, expected="a single =, commas between conditions, and + before a rate")
-        elif subject is _Subject.CLASS and condition.value not in class_names:
+        elif subject is _Subject.CLASS and condition.value not in known_classes:
             raise HydraError(invalid, expected=f"one of the classes {abbreviate(class_names)}")
         elif subject is _Subject.GRAYSCALE and condition.value not in ("yes", "no"):
             raise HydraError(invalid, expected="yes or no")

@@ -203,7 +203,7 @@ def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0,
     from hydra_node.compute.engine.profiler import state_bytes  # imports the kernels
 
     memory = state_bytes(spec) + working_bytes
-    disk = validator_disk_bytes(spec, 2 * input_bytes)  # a campaign's dataset also links to rejected items
+    disk = validator_disk_bytes(spec, input_bytes)
     ceilings.check("choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
 
 

@@ -14,13 +14,15 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, program_files
+from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, program_files
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
-from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.ipfs.ipld.links import decode_links
+from hydra_node.ipfs.ipld.unixfs import cid_of, require_unixfs
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.settlements import SettlementDocument
@@ -58,15 +60,38 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
     """Download and pin a job's dataset and program. Blocking; raises StorageError.
 
     With a `tag`, they are kept by the tags `{tag}/dataset` and `{tag}/program`, whose removal leaves other pins intact.
+    Neither may take much more than the size that it declares, against which callers check their limits and their disk.
     """
-    # A campaign's dataset also links to rejected items.
-    limit = 2 * input_bytes(ipfs, spec) + (1 << 30)
-    pin(ipfs, Cid.parse(spec.dataset), limit, tag, "dataset")
-    pin(ipfs, Cid.parse(spec.program), limit, tag, "program")
+    from hydra_node.datasets.sharded import open_dataset
+
+    # Both shapes are checked before any link is followed.
+    dataset = open_dataset(ipfs, Cid.parse(spec.dataset))
+    program_bytes = sum(file.size for file in program_files(ipfs, spec))
+    _pin_checked(ipfs, dataset.cid, _with_links(dataset.nbytes), tag, "dataset")
+    pin(ipfs, Cid.parse(spec.program), _with_links(program_bytes), tag, "program")
+
+
+def _with_links(content_bytes: int) -> int:
+    """Return the most bytes that content may take together with its manifest, directories and inner nodes."""
+    return content_bytes + content_bytes // 64 + 2 * MAX_BLOCK_BYTES
 
 
 def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
-    """Download and pin content, by the tag `{tag}/{name}` unless `tag` is empty. Blocking; raises StorageError."""
+    """Download and pin a file or directory, by the tag `{tag}/{name}` unless `tag` is empty.
+
+    Blocking; raises StorageError.
+    """
+    _pin_checked(ipfs, require_unixfs(cid), max_bytes, tag, name)
+
+
+def pin_result(ipfs: IpfsClient, cid: Cid, tag: str) -> None:
+    """Download and pin the document of a result, which is one block without links. Blocking; raises StorageError."""
+    if decode_links(cid, ipfs.block(cid)):
+        raise MalformedNodeError(f"the result {cid} has links", expected="none")
+    _pin_checked(ipfs, cid, MAX_BLOCK_BYTES, tag, str(cid))
+
+
+def _pin_checked(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
     if tag:
         node = tags.node(f"{tag}/{name}", cid)
         cid = ipfs.put_node(node, pin=False)
@@ -159,12 +184,12 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
     document = settlements.settled_rounds(client.history, job_id)[-1].result.evidence_cid
 
     def download() -> None:
-        pin(ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)
+        pin_result(ipfs, Cid.parse(document), tag)
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin(ipfs, checkpoint, checkpoint_limit(spec), tag, "model")
         ipfs.publish(checkpoint)
         size = sum(file.size for file in program_files(ipfs, spec))
-        pin(ipfs, Cid.parse(spec.program), size + PROGRAM_EXTRA_BYTES, tag, "program")
+        pin(ipfs, Cid.parse(spec.program), _with_links(size), tag, "program")
 
     with settlements.fetching_result(
         client.history, job_id, f"job {job_id} has the certified model {checkpoint}, but it"

@@ -4,7 +4,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Self, TypeVar
+from typing import Annotated, Any, Self, TypeVar
 
 import msgspec
 
@@ -15,7 +15,7 @@ from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.reduction import unsigned_shards
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import measure
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -35,7 +35,7 @@ class InvalidStepError(HydraError):
     """A step lacks a signature, is malformed, or does not follow from the state before it."""
 
 
-class InvalidEvidenceError(HydraError):
+class InvalidEvidenceError(RefusedInputError):
     """A file that the chain names is too large or malformed. Every machine that has the file finds that."""
 
 
@@ -131,6 +131,16 @@ def encode_segment(steps: Sequence[SignedStep]) -> bytes:
     return msgspec.msgpack.encode(steps, order="deterministic")
 
 
+def decode_segment(data: bytes, max_steps: int) -> list[SignedStep]:
+    """Return the steps in a segment's file. Blocking; raises InvalidEvidenceError."""
+    # One step at a time, because no other thread runs while msgspec builds objects.
+    encoded_steps: Any = Annotated[list[msgspec.Raw], msgspec.Meta(max_length=max_steps)]
+    parts: list[msgspec.Raw] = decode_canonical(data, encoded_steps)
+    if any(len(part) > MAX_STEP_BYTES for part in parts):
+        raise InvalidEvidenceError("a step of the segment is too large", expected=f"at most {MAX_STEP_BYTES} bytes")
+    return [decode_canonical(memoryview(part), SignedStep) for part in parts]
+
+
 def segment_limit(certification: Certification) -> int:
     """Return the most bytes that a certified segment's file may have."""
     return (certification.certificate.step - certification.first_step) * MAX_STEP_BYTES
@@ -145,7 +155,7 @@ def fetch_segment(ipfs: IpfsClient, certification: Certification, timeout: float
     """
     certificate = certification.certificate
     data = read_evidence(ipfs, certificate.segment_cid, segment_limit(certification), timeout)
-    steps = decode_canonical(data, list[SignedStep])
+    steps = decode_segment(data, certificate.step - certification.first_step)
     numbers = [step.record.step for step in steps]
     is_complete = numbers == list(range(certification.first_step, certificate.step))
     if not is_complete or records.digest(steps[-1].record) != certificate.record:

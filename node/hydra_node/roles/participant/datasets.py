@@ -129,6 +129,7 @@ def manifest_entry(submission: ScoredSubmission, event: Revealed) -> ManifestEnt
         payload=Cid.parse(event.cid),
         accepted=submission.accepted,
         scores=tuple(submission.buckets[index] for index in submission.accepted),
+        submitted=len(submission.buckets),
     )
 
 

@@ -171,7 +171,8 @@ class JobEarnings:
             if self.is_banned:
                 self._monitor.report(Notice(f"banned from job {self._job_id}", Topic.BANNED))
         try:
-            await asyncio.to_thread(self._send_claim, document.tree(settled))
+            tree = await asyncio.to_thread(document.tree, settled)
+            await asyncio.to_thread(self._send_claim, tree)
         except TokenRefusedError as error:
             text = f"job {self._job_id}: {error}. The pay stays in escrow for: {self._client.command('claim')}"
             self._monitor.report(Notice(text))

@@ -24,17 +24,16 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.inputs import input_bytes
 from hydra_node.compute.spec import TrainingSpec, describe_model
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.errors import StorageError
-from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin, pin_inputs
+from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
@@ -50,7 +49,6 @@ MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
 MAX_UNATTENDED_DAYS = 14  # the longest that a job which a trainer chose by itself may hold its stake
 PREFETCH_BYTES = 10**9  # during one wait, since anybody can open jobs that nobody will accept
-_LINK_BYTES = 1 << 20
 
 _log = logging.getLogger(__name__)
 
@@ -233,6 +231,8 @@ class JobFinder:
                 self.release(job_id)
                 if isinstance(error, CHAIN_OUTAGES):
                     raise
+                if isinstance(error, RefusedInputError):
+                    self.retry_at[job_id] = math.inf
                 # A sponsor that is offline may return at any moment, and so may space on the disk.
                 may_pass = (
                     isinstance(error, StorageError) or cause_of(error) or is_disk_full(self.options.folder.parent)
@@ -348,8 +348,7 @@ class JobFinder:
                     continue
                 allowance -= size
                 await asyncio.to_thread(disk.require_room, self.host.store, trainer_disk_bytes(spec, size), inputs)
-                for name, cid in (("dataset", spec.dataset), ("program", spec.program)):
-                    await asyncio.to_thread(pin, self.host.ipfs, Cid.parse(cid), size + _LINK_BYTES, tag, name)
+                await asyncio.to_thread(pin_inputs, self.host.ipfs, spec, tag)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
                 self.report(Notice(text, Topic.PREFETCHED, job=job_id))
             except HydraError as error:  # if it persists, it is reported when the job has started

@@ -1,5 +1,7 @@
-from unittest.mock import patch
+import contextlib
 
+import dag_cbor
+import multiformats
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,7 +15,8 @@ LEAF = Cid.of(Multicodec.RAW, b"leaf")
 nodes = st.recursive(
     st.none()
     | st.booleans()
-    | st.integers(-(2**63), 2**63)
+    | st.integers(-(2**64), 2**64 - 1)
+    | st.sampled_from([23, 24, 255, 256, 2**16 - 1, 2**16, 2**32 - 1, 2**32])
     | st.floats(allow_nan=False, allow_infinity=False)
     | st.text(max_size=8)
     | st.binary(max_size=8)
@@ -34,7 +37,7 @@ def test_equal_maps_have_equal_bytes_whatever_their_order():
 
 def test_links_are_found_in_order():
     other = Cid.of(Multicodec.DAG_CBOR, b"\x00")
-    assert dag.links({"a": [LEAF, {"x": other}], "b": LEAF}) == [LEAF, other, LEAF]
+    assert dag.decode_with_links(dag.encode({"a": [LEAF, {"x": other}], "b": LEAF}))[1] == [LEAF, other, LEAF]
 
 
 @given(st.binary(max_size=60))
@@ -80,18 +83,35 @@ def test_unencodable_values_are_rejected():
             dag.encode(node)
 
 
-@given(name=st.text(max_size=300), count=st.integers(0, 30), place=st.integers(0, 60), byte=st.integers(0, 255))
-def test_the_shortcut_for_pins_agrees_with_the_library(name, count, place, byte):
-    def outcome(data):
-        try:
-            return dag.decode(data)
-        except MalformedNodeError:
-            return MalformedNodeError
+def for_the_library(node):
+    if isinstance(node, list):
+        return [for_the_library(value) for value in node]
+    if isinstance(node, dict):
+        return {key: for_the_library(value) for key, value in node.items()}
+    return multiformats.CID.decode(bytes(node)) if isinstance(node, Cid) else node
 
-    for node in ({"tag": name, "file": LEAF}, [LEAF] * count):
-        data = dag.encode(node)
-        assert dag.decode(data) == node
-        damaged = data[:place] + bytes([byte]) + data[place + 1 :]
-        with patch.object(dag, "_decode_pins", return_value=None):
-            expected = outcome(damaged)
-        assert outcome(damaged) == expected
+
+@given(nodes | st.just([Cid(Multicodec.DAG_PB, LEAF.digest, 0), "é" * 300, {"é": 1, "zz": 2, "abc": 3}]))
+def test_an_independent_codec_writes_the_same_bytes(node):
+    data = dag_cbor.encode(for_the_library(node))
+    assert dag.encode(node) == data
+    assert dag.decode(data) == node
+
+
+@given(nodes, st.integers(0, 60), st.integers(0, 255))
+def test_damaged_bytes_are_accepted_only_if_they_are_canonical(node, place, byte):
+    data = dag.encode(node)
+    for damaged in (data[:place] + bytes([byte]) + data[place + 1 :], data[:place]):
+        with contextlib.suppress(MalformedNodeError):
+            assert dag_cbor.encode(for_the_library(dag.decode(damaged))) == damaged
+
+
+@pytest.mark.parametrize("empty", [[], {}])
+def test_a_flood_of_empty_containers_is_refused(empty):
+    with pytest.raises(MalformedNodeError, match="too many"):
+        dag.decode(dag.encode([empty] * 2000))
+
+
+def test_the_counts_of_the_most_classes_that_a_campaign_may_have_are_read():
+    groups = [[number, 0, 0, 0] for number in range(100_000)]
+    assert dag.decode(dag.encode(groups)) == groups

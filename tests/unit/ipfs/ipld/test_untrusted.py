@@ -101,9 +101,9 @@ def test_running_out_of_memory_does_not_make_a_node_malformed(monkeypatch):
     def exhausted(*_args, **_kwargs):
         raise MemoryError
 
-    monkeypatch.setattr("dag_cbor.decode", exhausted)
+    monkeypatch.setattr(Cid, "from_bytes", exhausted)
     with pytest.raises(MemoryError):
-        dag.decode(b"\0")
+        dag.decode(cbor_link(bytes(LEAF)))
 
 
 def test_binary_cids_avoid_the_slow_library(monkeypatch):
@@ -120,6 +120,6 @@ def test_links_are_counted_before_they_are_decoded():
         unixfs.decode_dag_pb(pb_node(b"") * 8193)
 
 
-def test_a_payload_is_rejected_at_its_first_link():
-    with pytest.raises(MalformedSubmissionError, match="contains a link"):
-        items.unpack(b"\x82" + cbor_link(bytes(LEAF)) + b"truncated")
+def test_a_payload_may_not_hold_links():
+    with pytest.raises(MalformedSubmissionError, match="byte strings"):
+        items.unpack(dag.encode({"items": [LEAF]}))

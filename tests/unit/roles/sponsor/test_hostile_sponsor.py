@@ -6,6 +6,7 @@ import pytest
 from markdown_it import MarkdownIt
 
 from hydra_node.cli.console.output import Output
+from hydra_node.errors import RefusedInputError
 from hydra_node.gateway.data import examples
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.models.recipe import Task, TransformersRecipe
@@ -39,4 +40,5 @@ def test_a_malformed_reference_is_no_failure_that_a_gateway_would_retry():
         def cat(self, *_args, **_options):
             return JUNK
 
-    assert examples._read(Source(), str(CID), array_view((32, 32), classes=2)) == []
+    with pytest.raises(RefusedInputError):
+        examples.read_examples(Source(), str(CID), array_view((32, 32), classes=2))

@@ -13,6 +13,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated, Seated, TrainerJoined, TrainingOpened
 from hydra_node.chain.bindings.structs import Certificate, TrainingTerms
 from hydra_node.chain.enums import Kind, State
+from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import MAX_WASTED_OFFERS, RegistrationError, require_stake
@@ -109,6 +110,18 @@ def test_a_skipped_job_is_retried_ever_less_often(monkeypatch: pytest.MonkeyPatc
     assert [delay(1, 50) for _ in range(5)] == [500, 1000, 2000, MAX_RETRY_SECONDS, MAX_RETRY_SECONDS]
     assert {delay(2, 0) for _ in range(2000)} == {RETRY_SECONDS}, "an offline sponsor may return at any moment"
     assert delay(3, 1000) == 10_000, "a job must not take over a tenth of the trainer's time"
+
+
+async def test_a_malformed_job_is_named_once_and_never_tried_again(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(selection, "open_jobs", lambda *_: [7])
+    monkeypatch.setattr(selection, "load_spec", MagicMock(side_effect=MalformedNodeError("it is no file")))
+    finder = JobFinder(MagicMock(), MagicMock(), TrainerOptions(tmp_path), report := MagicMock())
+    for now in (0.0, 1e9):
+        monkeypatch.setattr(selection, "time", SimpleNamespace(monotonic=lambda now=now: now))
+        assert await finder._first_suitable() is None
+    assert [call.args[0].message for call in report.call_args_list] == ["skipping job 7: it is no file"]
 
 
 async def test_no_job_is_taken_outside_the_hours_and_the_reason_is_shown(

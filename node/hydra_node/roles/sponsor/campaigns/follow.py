@@ -11,11 +11,12 @@ from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_entry, load_reference
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Note, Notice, Topic
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.jobs.job import pin_result
 from hydra_node.protocol.settlements import fetching_result
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.documents import fetch_policy
@@ -151,10 +152,11 @@ async def _store_accepted(client: ChainClient, host: Host, campaign: int, result
     """Pin the manifest of all accepted items, so that they can be restored after validators have deleted them."""
     evidence = Cid.parse(result.evidence_cid)
     document = await asyncio.to_thread(host.ipfs.get_node, evidence)
-    RewardTree.from_document(campaign, document, result.root)
-    await asyncio.to_thread(host.ipfs.pin, evidence, max_bytes=MAX_BLOCK_BYTES)
+    await asyncio.to_thread(RewardTree.from_document, campaign, document, result.root)
+    scores = await asyncio.to_thread(Scores.read, document)
+    await asyncio.to_thread(pin_result, host.ipfs, evidence, "")
     policy = await fetch_policy(client, host, campaign)
-    manifest = await asyncio.to_thread(_manifest, client, host, campaign, policy, Scores.read(document))
+    manifest = await asyncio.to_thread(_manifest, client, host, campaign, policy, scores)
     manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report)
     # Loading fetches every payload, so this node can provide the entire dataset.
     for entry in manifest.entries:
