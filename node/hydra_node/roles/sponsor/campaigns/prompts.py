@@ -133,7 +133,7 @@ def _with_room(column: Column, prompts: Prompts, reference: Sequence[Item]) -> C
         return column
     (limit,) = column.shape
     if column in prompts.columns and column.kind == "audio":
-        needed = max(len(prompts.row(index)[column.name]) for index in range(len(prompts)))
+        needed = max(len(items.parse(prompts.columns, each)[column.name]) for each in prompts.posted)
     elif column in prompts.columns:
         needed = max(len(items.split(prompts.columns, each)[column.name] or b"") for each in prompts.posted)
     else:
