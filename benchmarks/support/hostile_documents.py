@@ -369,7 +369,10 @@ def _dense_payloads() -> Iterator[tuple[tuple[Column, ...], bytes, int]]:
         ([Column("x", "category", shape=(9,))], [{"x": name} for name in _NAMES]),
         ([Column("x", "category", shape=(2_000_000,))], [{"x": "\u0316" * 900_000}]),
         ([Column("x", "array", shape=(1,), dtype="float32")], [{"x": np.zeros(1, np.float32)}] * 50_000),
-        ([Column("x", "text", "tools", shape=(2_000_000,))], [{"x": "[" + ",".join(["{}"] * 600_000) + "]"}]),
+        (
+            [_NUMBER, Column("tools", "text", "tools", shape=(2_000_000,))],
+            [{"tools": "[" + ",".join(["{}"] * 600_000) + "]"}],
+        ),
         ([Column(name, "number") for name in _NAMES[:10_000]], [{}] * 30),
     ]
     for columns, rows in tables:

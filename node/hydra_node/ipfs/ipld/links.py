@@ -13,8 +13,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 # Fetching, pinning and collecting garbage all walk the same manifests, whose other values are slow to read.
 _known_links = LRUCache[bytes, Sequence[Cid]](65_536, lambda links: 1 + len(links))  # a block has fewer
 _known_links_lock = threading.Lock()
-_DIGEST_IN_CID = re.compile(rb"(?:\x01[\x55\x70\x71]|\x0a\x22|\x23\0)\x12\x20(.{32})", re.DOTALL)
-"""A CIDv1, or a CIDv0 after the header that dag-pb or dag-cbor gives it."""
+_DIGEST_IN_CID = re.compile(rb"\x12\x20(.{32})", re.DOTALL)  # after the code and the size of SHA2-256
 
 
 def decode_links(cid: Cid, data: bytes) -> Sequence[Cid]:
