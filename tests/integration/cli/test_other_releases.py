@@ -25,7 +25,7 @@ from tests.support.computers import PASSWORD, Computer, Computers
 
 pytestmark = pytest.mark.slow
 HYDRA = 10**18
-OLDER = "0.1.0"
+OLDER = "0.5.0"
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_commands_name_the_release_and_who_must_upgrade(network: Computers) -> N
     assert "needs an earlier release of Hydra" in run(user, "unstake", status=2)
     stamp(network, OLDER)
     for command in (["stake-and-train", "--follow"], ["job", "list"], ["stake", 100, "--yes"]):
-        assert "this network needs Hydra 0.1" in run(user, *command, status=2)
+        assert "this network needs Hydra 0.5" in run(user, *command, status=2)
     assert "its operator must upgrade" in user.output
 
 
@@ -95,7 +95,7 @@ async def test_funds_come_out_of_an_older_network(network: Computers, monkeypatc
 
     def get_out() -> None:
         assert "5 HYDRA to claim" in run(user, "balance")
-        assert "needs Hydra 0.1" in user.output, "the validator's peer is named too"
+        assert "needs Hydra 0.5" in user.output, "the validator's peer is named too"
         run(user, "claim")
         run(user, "unstake", 40)
         skip_time(validator, validator.stakes.view("unbondSeconds"))
