@@ -57,7 +57,7 @@ def poll(client: Any) -> None:
     history = client.history
     assert registration.enrollment_of(client, JOB).active() == {ANN.peer_id: "ann"}
     assert ANN.peer_id in [address.peer_id for address in rendezvous.announced_peers(client)]
-    assert validator_weights(history, time=10) == {"eve": STAKE}
+    assert validator_weights(history).keys() == {"eve"}
     assert find_admission(history, CAMPAIGN, "ann").room == 90
     assert len(history.find(events.TrainerJoined, trainer="ann")) == 1
     candidates(history, registration.enrollment_of(client, JOB), STAKE)

@@ -9,6 +9,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.client.client import Client
 from hydra_node.events import Listener, Notice
 from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
+from hydra_node.protocol.access import require_reader
 from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
@@ -112,6 +113,7 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
 
     async def check(report: Listener) -> ResultChecked:
         async with WalletNode(client.session).ephemeral(chain) as host:
+            await require_reader(host, chain, job)
             event, opinion = await validator.verify(Services.create(host, chain, report, _checked(device)), job)
         hint = "; peers delete training evidence when appeals end" if opinion is Opinion.UNKNOWN else ""
         checked = ResultChecked(

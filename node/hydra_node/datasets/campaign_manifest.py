@@ -146,11 +146,6 @@ def save(client: IpfsClient, manifest: Manifest) -> Cid:
     return client.put_node(manifest.to_node())
 
 
-def load_manifest(client: ContentSource, cid: Cid) -> Manifest:
-    """Fetch a manifest without its payloads. Raises MalformedManifestError."""
-    return Manifest.from_node(fetch_node(client, cid))
-
-
 def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
     """Fetch the root node of a dataset. Raises MalformedManifestError."""
     if cid.codec is not Multicodec.DAG_CBOR:

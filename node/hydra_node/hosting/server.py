@@ -34,7 +34,7 @@ from hydra_node.hosting.reach import Surroundings
 from hydra_node.hosting.services import ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
 from hydra_node.p2p.address import ANY_IPV4, is_dualstack, is_public, local_hosts
-from hydra_node.p2p.admission import MemberFilter, Membership
+from hydra_node.p2p.admission import MemberEntry, MemberFilter, Membership
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import in_background, race
@@ -186,10 +186,12 @@ class RunningHost:
         if book != self._book:
             book.save(self._folder.members_file)
         self._book = book
-        keys = frozenset([self._operator_key, *(member.key for member in book.current)])
-        if keys != self._admission.members:
-            self._admission.update(keys)
-            self.endpoint.disconnect_all_but(keys)
+        owner = book.owner
+        entries = {each.key: MemberEntry(each.account, each.is_service or each is owner) for each in book.current}
+        entries[self._operator_key] = MemberEntry(is_host=True)
+        if entries != self._admission.members:
+            self._admission.update(entries)
+            self.endpoint.disconnect_all_but(entries)
 
     def _new_caller(self, key: bytes) -> Caller:
         if key == self._operator_key:

@@ -8,8 +8,9 @@ Checking at the host alone would not do. A former member knows the addresses of 
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from hydra_node.p2p.errors import NotAdmittedError
 from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
@@ -32,6 +33,18 @@ class Membership:
         return self.member.public_key + self.member.sign(peer_id.encode(), domain=_DOMAIN)
 
 
+class MemberEntry(NamedTuple):
+    """What the host says about a member.
+
+    Attributes:
+        account: The member's checksummed address on the chain, if it has one.
+        is_host: Whether the member is the host's owner or one of its services, which may read all data.
+    """
+
+    account: str = ""
+    is_host: bool = False
+
+
 class MemberFilter:
     """The current members, as far as this node knows them. Until it has heard from the host, it admits nobody else.
 
@@ -42,7 +55,7 @@ class MemberFilter:
 
     def __init__(self, membership: Membership, disconnect: Callable[[PeerId], None]) -> None:
         self.membership = membership
-        self.members: frozenset[bytes] = frozenset()
+        self.members: dict[bytes, MemberEntry] = {}
         self._disconnect = disconnect
         self._member_of: dict[PeerId, bytes] = {}
         self._is_known = asyncio.Event()
@@ -51,6 +64,15 @@ class MemberFilter:
     def member_of(self, peer_id: PeerId) -> bytes | None:
         """Return the key of the member that runs a connected peer."""
         return self._member_of.get(peer_id)
+
+    def entry_of(self, peer_id: PeerId) -> MemberEntry | None:
+        """Return what the host says about the member that runs a connected peer."""
+        return self.members.get(self._member_of.get(peer_id, b""))
+
+    @property
+    def own_entry(self) -> MemberEntry | None:
+        """What the host says about the member that runs this node."""
+        return self.members.get(self.membership.member.public_key)
 
     async def check(self, peer_id: PeerId, shown: bytes) -> None:
         """Raise NotAdmittedError unless a peer is the host, or has `shown` a member's pass. Use it with a timeout."""
@@ -71,9 +93,9 @@ class MemberFilter:
     def disconnected(self, peer_id: PeerId) -> None:
         self._member_of.pop(peer_id, None)
 
-    def update(self, members: Iterable[bytes]) -> None:
-        """Replace the members' keys, and disconnect the peers of those who are no longer among them."""
-        self.members = frozenset(members)
+    def update(self, members: Mapping[bytes, MemberEntry]) -> None:
+        """Replace the members, by key, and disconnect the peers of those who are no longer among them."""
+        self.members = dict(members)
         self._is_known.set()
         for peer_id, member in list(self._member_of.items()):
             if member not in self.members:

@@ -141,3 +141,7 @@ class InvalidDhtRecordError(PeerError):
 
 class BlockUnavailableError(PeerError):
     """The peer does not have the requested block."""
+
+
+class BlockRefusedError(PeerError):
+    """The peer has the requested block, but its hosted network does not give that block to the requester."""

@@ -19,6 +19,7 @@ from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
+from hydra_node.protocol.access import require_reader
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
@@ -96,6 +97,7 @@ class JobVerification:
         # Validators can fetch evidence only from a running node.
         peer = self.node.shared(self.client) if self.may_accuse else self.node.guest(self.client)
         async with peer as host:
+            await require_reader(host, self.client, self.number)
             with settlements.fetching_result(self.client.history, self.number, f"part of job {self.number}"):
                 try:
                     with JobSandbox() as sandbox:

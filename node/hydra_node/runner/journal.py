@@ -245,6 +245,8 @@ class PeerActivity(Enum):
     """The peer is a member of a swarm that has a quorum, or is about to found one."""
     WAITING = "waiting"
     """The peer would take part in a new launch."""
+    APPLYING = "applying"
+    """The peer would take a seat, without which a hosted network does not give it the samples."""
     SERVING = "serving"
     """The peer only serves its journal: a validator, or a trainer that has paused or is exiting."""
 
@@ -285,7 +287,8 @@ def serve_journal(
     host: "Host", protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
 ) -> Iterator[None]:
     """Answer the peers that `admits` accepts while the context is active. The journal fills in the `states`."""
-    # A validator admits anybody, so requests must occupy neither its event loop nor the threads that its jobs share.
+    # A validator on a public chain admits anybody, so requests must occupy neither its event loop nor
+    # the threads that its jobs share.
     serving = HandlerThreads("journal", host.node.subnet, threads=4, share=2)
 
     async def respond(peer: PeerId, message: Message) -> Message:

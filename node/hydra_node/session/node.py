@@ -245,6 +245,10 @@ class WalletNode:
         )
         async with starting as host, contextlib.AsyncExitStack() as stack:
             if client is not None:
+                if host.node.admission is not None and not guest:  # a guest leaves serving to the directory's node
+                    from hydra_node.protocol.access import BlockAccess
+
+                    host.exchange.allows = BlockAccess(host, client).allows
                 if config.announce:
                     await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
                 await stack.enter_async_context(rendezvous.discover_peers(host.node, client))

@@ -94,7 +94,6 @@ def test_the_archive_answers_like_memory(public: Network, tmp_path: Path, monkey
     assert running_jobs(history) == running_jobs(memory)  # type: ignore[arg-type]
     for event in everything:
         kind = type(event)
-        assert history.first_after(event.timestamp + 1) == memory.first_after(event.timestamp + 1)
         for field in fields(kind)[len(fields(ContractEvent)) :]:
             values = {field.name: getattr(event, field.name)}
             if isinstance(values[field.name], int | str | bytes):

@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pyarrow.parquet as pq
@@ -11,12 +10,9 @@ import pytest
 
 from hydra_node import CampaignRequest, Client, Config, HydraError
 from hydra_node.daemon import background
-from hydra_node.gateway.data.prompts import assign, prompts_of
 from hydra_node.p2p.host import Host
-from hydra_node.roles.participant.documents import fetch_policy
-from hydra_node.web.cache import DocumentCache
 from tests.support.sheets import read_rows, write_rows
-from tests.support.validator.validators import PASSWORD, WINDOW, World, eventually, running_world
+from tests.support.validator.validators import PASSWORD, WINDOW, World, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 PEOPLE = ("sponsor", "ana", "ben", "stranger")
@@ -41,21 +37,6 @@ def client_of(world: World, name: str, peer: Host) -> Client:
         bootstrap=[str(peer.address)],
     )
     return Client(config, password=PASSWORD)
-
-
-async def offered_by_a_gateway(world: World, host: Host, contributor: str) -> set[int]:
-    client = world.client("stranger")
-    client.history.refresh()
-    policy = await fetch_policy(client, host, 1)
-    with closing(DocumentCache(host.ipfs)) as cache:
-
-        def ask() -> list[int]:
-            return assign(cache, host.store, client.history, 1, policy, contributor=contributor, count=8) or []
-
-        await eventually(lambda: bool(ask()), "the gateway's prompts", 90)
-        prompts = prompts_of(cache, host.store, policy)
-        assert prompts is not None
-        return {int(prompts.row(index)["size"]) for index in ask()}
 
 
 async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: World) -> None:
@@ -86,7 +67,7 @@ async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: W
 
         await asyncio.to_thread(ana.campaign(1).submit, world.folder / "first")
         assert await fill_in(ana, "second", 8) == SIZES - answered
-        assert await offered_by_a_gateway(world, host, ana.address) == SIZES - answered
+        assert await fill_in(ben, "what is left", 4) == SIZES - answered
         await fill_in(ben, "all", 8)
         await asyncio.to_thread(ben.campaign(1).submit, world.folder / "all")
         await asyncio.to_thread(campaign.export, world.folder / "out")

@@ -138,7 +138,7 @@ def test_voices_from_phones_become_a_model_that_transcribes(tmp_path: Path) -> N
         run(close, host)
         report = run(train, host)
         assert "word error" in report and all(f"speaker={speaker}" in report for speaker in HELD_OUT)
-        assert "the result of round 1 holds" in run(verify, member)
+        assert "the result of round 1 holds" in run(verify, host)
         for phone in phones:
             with open_page(phone, f"https://{NAME}/") as page:
                 shows(page, "#submitted", "HYDRA paid to")

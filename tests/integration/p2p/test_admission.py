@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from hydra_node.p2p.admission import Membership
+from hydra_node.p2p.admission import MemberEntry, Membership
 from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
@@ -37,7 +37,7 @@ async def group() -> AsyncIterator[Group]:
         ann = await stack.enter_async_context(peer(host, options=options(client_mode=True)))
         eve = await stack.enter_async_context(peer(host, options=options()))
         started = Group(host, ann, eve)
-        host.admission.update(map(started.key_of, (ann, eve)))
+        host.admission.update({started.key_of(each): MemberEntry() for each in (ann, eve)})
         await until(lambda: len(ann.admission.members) == len(eve.admission.members) == 2)
         yield started
 
@@ -73,7 +73,7 @@ async def test_a_members_pass_is_useless_to_another_peer(group: Group) -> None:
 
 async def test_a_removed_member_loses_its_direct_connections_too(group: Group) -> None:
     await group.ann.connect(address_of(group.eve))
-    group.host.admission.update([group.key_of(group.ann)])
+    group.host.admission.update({group.key_of(group.ann): MemberEntry()})
     await until(lambda: not group.eve.peers)
     for target in (group.ann, group.host):
         with pytest.raises(PeerUnreachableError, match="only its members"):

@@ -132,4 +132,4 @@ def test_non_manifest_node_is_rejected(memory):
 
 def test_file_cid_is_rejected(memory):
     with pytest.raises(MalformedManifestError, match="not a dataset"):
-        campaign_manifest.load_manifest(memory, memory.add(b"some text"))
+        campaign_manifest.fetch_node(memory, memory.add(b"some text"))

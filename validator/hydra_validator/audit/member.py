@@ -20,6 +20,7 @@ from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled,
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
+from hydra_node.protocol.access import may_read_rows
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Certification, Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
@@ -194,7 +195,9 @@ class CommitteeMember:
         bench = self._bench
         await self._replayer.restore()
         self._observe()
-        serving = serve_journal(bench.services.host, bench.protocol, bench.journal, self._status, lambda _: True)
+        # A step's update can reveal the rows from which it was computed.
+        admits = partial(may_read_rows, bench.services.host, self._client, self._job_id)
+        serving = serve_journal(bench.services.host, bench.protocol, bench.journal, self._status, admits)
         with serving, self._mover.answering():
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._sources.watch(self._peers, self._applicants))
@@ -468,6 +471,9 @@ class CommitteeMember:
         online = self._sources.statuses
         statuses = {wallet: online[peer] for peer, wallet in (active | self._candidates).items() if peer in online}
         seated = [wallet for wallet in self._lottery.order(self._enrollment) if wallet in active.values()]
+        ready = {wallet for wallet, each in statuses.items() if each.activity is not PeerActivity.SERVING}
+        # A trainer that has only applied can take a seat. It cannot found a swarm before it has fetched the samples.
+        ready -= {wallet for wallet in ready.intersection(seated) if statuses[wallet].activity is PeerActivity.APPLYING}
         # A trainer without a seat must not delay a restart by claiming that it has a swarm.
         claims = [online[peer] for peer in active if peer in online]
         current = [status for status in claims if status.launch == self._certifier.head.launch]
@@ -475,7 +481,7 @@ class CommitteeMember:
         closes_at = job_state(self._history, self._job_id).started_at + self._certifier.timing.application_seconds
         return Trainers(
             active={wallet: self._enrollment.seated_in[wallet] for wallet in seated},
-            online=frozenset(wallet for wallet, each in statuses.items() if each.activity is not PeerActivity.SERVING),
+            online=frozenset(ready),
             has_swarm=any(each.activity is PeerActivity.TRAINING or each.steps > checked for each in current),
             slashed=self._enrollment.slashed,
             is_drawing=self._lottery.is_drawing(self._enrollment, closes_at, self._watch.now),

@@ -19,6 +19,7 @@ from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, Malfor
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
+from hydra_node.protocol.campaigns.assignment import serve_counts
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
@@ -44,7 +45,7 @@ from hydra_validator.committee.judge import (
     VoteInputs,
     reimburse,
 )
-from hydra_validator.committee.retention import keep
+from hydra_validator.committee.retention import keep, keep_from
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.events import ValidatorTopic
 from hydra_validator.scoring import report
@@ -144,13 +145,16 @@ class CampaignJudge(Judge):
         return capacity.compute_seconds
 
     async def follow(self) -> None:
-        payloads = (await self._load()).payloads
+        campaign = await self._load()
+        payloads = campaign.payloads
         self.services.custody.campaigns[self.job_id] = payloads.holds
-        while True:
-            reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()))
-            # Transfers resume, so restarting them keeps a slow one from delaying later reveals.
-            seconds = len(reveals) / FETCHES_PER_SECOND + 2 * self._stall_seconds
-            await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
+        posted = await campaign.scoring.prompt_digests()
+        with serve_counts(self._host, self.job_id, posted, lambda: payloads.answers(self._reveals())):
+            while True:
+                reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()))
+                # Transfers resume, so restarting them keeps a slow one from delaying later reveals.
+                seconds = len(reveals) / FETCHES_PER_SECOND + 2 * self._stall_seconds
+                await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
 
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
         payloads = (await self._load()).payloads
@@ -267,9 +271,9 @@ class CampaignJudge(Judge):
                 for cid, limit in limits.items():
                     async for _ in read_chunks(host, Cid.parse(cid), limit, stall, []):
                         pass  # stored on disk only, since anyone can open campaigns
-                scoring = await self._open_reference(policy)
                 for cid in (terms.spec_cid, *limits):
-                    await self._keep(Cid.parse(cid))
+                    await self._keep_input(Cid.parse(cid))
+                scoring = await self._open_reference(policy)
                 payloads = Payloads(
                     host,
                     self.job_id,
@@ -297,10 +301,10 @@ class CampaignJudge(Judge):
             for cid in map(Cid.parse, model.files.values()):
                 async for chunk in read_chunks(self._host, cid, left, self._stall_seconds, []):
                     left -= len(chunk)
-                await self._keep(cid)
+                await self._keep_input(cid)
 
-    async def _keep(self, cid: Cid) -> None:
-        await asyncio.to_thread(keep, self._host, self.job_id, cid)
+    async def _keep_input(self, cid: Cid) -> None:
+        await keep_from(self._host, self.job_id, cid, self._job.sponsor)
 
     async def _rehearse(self, scoring: Scoring, capacity: Capacity) -> None:
         seconds = capacity.rows * await scoring.rehearse()
@@ -408,7 +412,7 @@ class CampaignJudge(Judge):
         score, about = await self._evaluate(inputs.opened, included), await self._header(inputs.opened)
         document, tree = await asyncio.to_thread(report.build, about, self._payload_refs(), score, appeal)
         cid = await asyncio.to_thread(self._host.ipfs.put_node, document, pin=False)
-        await self._keep(cid)
+        await asyncio.to_thread(keep, self._host, self.job_id, cid)
         bitmap = _bitmap(set(reveals) - self._included(inputs, with_undecided=True))
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
         return Result(tree.root, tree.total, last=True, penalties=penalties, evidence_cid=str(cid))

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from hydra_node.chain.bindings.events import Revealed, Revoked
+from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore import tags
@@ -20,6 +20,7 @@ from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.assignment import Answers
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -29,7 +30,7 @@ from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import StoredSubmission
 from hydra_validator.committee.files import read_file
-from hydra_validator.committee.retention import keep
+from hydra_validator.committee.retention import keep_from
 from hydra_validator.committee.workers import BASE_BYTES, TimeSliceQueue, Workers
 from hydra_validator.scoring.pay import InvitedPlace
 
@@ -55,6 +56,7 @@ class Reveal:
     item_count: int
     cid: str
     invitation: InvitedPlace | None = None
+    payer: str = ""  # the account that has sent the commitment, such as a gateway's
 
     @property
     def standing(self) -> Standing:
@@ -68,6 +70,7 @@ def reveals_of(history: EventStore, job_id: int) -> list[Reveal]:
     """Return the submissions to score, in commit order. The contracts fix them before the round can open."""
     revoked = {event.submission_id for event in history.find(Revoked, job_id=job_id, deferred=False)}
     invited = invitations_used(history, job_id)
+    payers = {event.submission_id: event.payer for event in history.find(Committed, job_id=job_id)}
     reveals = []
     for event in sorted(history.find(Revealed, job_id=job_id), key=lambda event: event.submission_id):
         if event.submission_id in revoked:
@@ -75,7 +78,8 @@ def reveals_of(history: EventStore, job_id: int) -> list[Reveal]:
         used = invited.get(event.submission_id)
         place = InvitedPlace(used.invitation.lower(), used.max_items) if used else None
         payload = (event.items_root, event.item_count, event.cid)
-        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place))
+        payer = payers.get(event.submission_id, "")
+        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place, payer))
     return reveals
 
 
@@ -120,11 +124,17 @@ class Payloads:
         self._policy = policy
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
+        self._answered: dict[Reveal, frozenset[bytes]] = {}
         self._blocks: dict[Reveal, list[Cid]] = {}
 
     def holds(self, submission: int) -> bool:
         """Return whether this node holds the submission with this ID."""
         return any(reveal.id == submission for reveal in self.held)
+
+    def answers(self, reveals: Sequence[Reveal]) -> list[Answers]:
+        """Return the prompts that each of these submissions answers, if it is held and valid."""
+        known = (each for each in reveals if each in self.held and each in self._answered)
+        return [Answers(each.contributor, each.invitation is not None, self._answered[each]) for each in known]
 
     def worth_fetching(self, reveals: Sequence[Reveal]) -> list[Reveal]:
         """Return the submissions to fetch between votes. One that keeps breaking its sandbox waits for the vote."""
@@ -167,6 +177,7 @@ class Payloads:
             return reveal.rejected(COUNT_DIFFERS)
         if found.items_root != reveal.items_root:
             return reveal.rejected(ROOT_DIFFERS)
+        self._answered[reveal] = frozenset(found.prompts)
         return StoredSubmission(reveal.id, reveal.contributor, reveal.cid, reveal.item_count, standing=reveal.standing)
 
     def close(self) -> None:
@@ -178,15 +189,15 @@ class Payloads:
         blocks: list[Cid] = []
         try:
             submission = await self.load(reveal, blocks)
+            if not submission.fault:
+                # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
+                await keep_from(self._host, self._job_id, blocks[0], reveal.payer)
         except ContentNotFoundError:
             self.withheld.add(reveal)
             return
         except CouldNotCheckError:
             return
-        if not submission.fault:
-            # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
-            await asyncio.to_thread(keep, self._host, self._job_id, blocks[0])
-        elif blocks:
+        if submission.fault and blocks:
             await self._keep_invalid(blocks)
         self._blocks[reveal] = blocks
         self.held.add(reveal)
@@ -211,7 +222,7 @@ class Payloads:
             return MALFORMED
 
     async def _inspect(self, reveal: Reveal, packed: bytes) -> sandboxed.PayloadContents:
-        call = partial(sandboxed.inspect, packed, reveal.item_count)
+        call = partial(sandboxed.inspect, self._policy, packed, reveal.item_count)
         self.unchecked.setdefault(reveal, 0)  # the wait for a turn is this machine's own delay
         async with self._decoding.take():  # or each submission would start a process of its own
             failures = self.unchecked.pop(reveal, 0)

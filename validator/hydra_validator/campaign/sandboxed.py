@@ -103,10 +103,11 @@ class StoredSubmission(NamedTuple):
 
 
 class PayloadContents(NamedTuple):
-    """What a payload holds, to be compared with what its contributor has revealed."""
+    """What a payload holds, to be compared with what its contributor has revealed, and the prompts that it answers."""
 
     item_count: int
     items_root: bytes
+    prompts: list[bytes]  # see `prompt_digests`
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +138,15 @@ class Scoring:
         async with self.workers.trial(needs.memory_bytes):
             subject = f"the models and the reference of job {self.job_id}"
             return await self.workers.run(subject, partial(rehearse, self.campaign.policy), limits, self.campaign.grant)
+
+    async def prompt_digests(self) -> list[bytes]:
+        """Run the function `prompt_digests`, if the campaign has prompts. Raises CouldNotCheckError."""
+        policy = self.campaign.policy
+        if policy.prompts is None:
+            return []
+        limits = self.workers.limits(seconds=0, memory=self.capacity(0, 0).memory_bytes)
+        subject = f"the prompts of job {self.job_id}"
+        return await self.workers.run(subject, partial(prompt_digests, policy), limits, self.campaign.grant)
 
     async def score(self, submissions: list[StoredSubmission], seed: int) -> CampaignScore:
         """Score submissions together. Raises CouldNotCheckError, after it has updated `unscorable`."""
@@ -191,11 +201,20 @@ class Scoring:
             return await self.workers.run(subject, call, limits, grant)
 
 
-def inspect(packed: bytes, max_items: int) -> PayloadContents:
+def inspect(policy: CampaignPolicy, packed: bytes, max_items: int) -> PayloadContents:
     """Decode a payload. Raises MalformedSubmissionError."""
     found = items.unpack(packed, max_items=max_items)
     root = merkle.root([items.item_hash(item) for item in found])
-    return PayloadContents(len(found), root)
+    answered: Sequence[items.Item] = ()
+    if policy.prompts:
+        answered = Prompts.of(policy.view, policy.prompts.columns, filter(policy.view.is_well_formed, found)).posted
+    return PayloadContents(len(found), root, [items.item_hash(prompt) for prompt in answered])
+
+
+def prompt_digests(policy: CampaignPolicy) -> list[bytes]:
+    """Return a digest of each posted prompt, by which answers are counted without reading the prompts each time."""
+    with PipedClient() as ipfs:
+        return [items.item_hash(prompt) for prompt in download_prompts(ipfs, policy, timeout=None).posted]
 
 
 def count_reference(policy: CampaignPolicy) -> int:

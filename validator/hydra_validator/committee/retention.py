@@ -49,6 +49,17 @@ def keep(host: Host, job_id: int, cid: Cid) -> None:
     keep_as(host, f"{input_tag(job_id)}/{cid}", cid)
 
 
+async def keep_from(host: Host, job_id: int, cid: Cid, account: str) -> None:
+    """`keep` content that `account` has named, once that has proved to have it. Raises ContentNotFoundError.
+
+    On a hosted network, a member could otherwise obtain anybody's data by naming it. See `protocol.access`.
+    """
+    # The pin records the proof, so its giver may be offline when this validator restarts.
+    if not await asyncio.to_thread(tags.exists, host.store, f"{input_tag(job_id)}/{cid}", cid):
+        await host.exchange.require_possession(account, cid)
+    await asyncio.to_thread(keep, host, job_id, cid)
+
+
 def keep_as(host: Host, tag: str, cid: Cid) -> None:
     """Pin content that is already stored, under a tag. Blocking; raises BlockNotFoundError if it is incomplete."""
     # Pinning through the client would fetch links without a limit.

@@ -1,6 +1,5 @@
 """Contract state folded from events. Amounts are in wei and times in chain seconds."""
 
-import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
@@ -153,16 +152,9 @@ def _track_weights(
 _WEIGHT_CHANGES: Fold[dict[str, events.WeightChanged]] = Fold((events.WeightChanged,), {}, _track_weights)
 
 
-def validator_weights(history: EventStore, time: float = math.inf) -> dict[str, int]:
-    """Return the matured stake of every validator that had any at a chain time, by default the latest."""
-    weights = {}
-    for validator, last in last_weight_changes(history).items():
-        change: events.WeightChanged | None = last
-        if last.timestamp > time:
-            change = history.latest(events.WeightChanged, before=history.first_after(time), operator=validator)
-        if change and change.weight:
-            weights[validator] = change.weight
-    return weights
+def validator_weights(history: EventStore) -> dict[str, int]:
+    """Return the matured stake of every validator that has any."""
+    return {validator: last.weight for validator, last in last_weight_changes(history).items() if last.weight}
 
 
 def staked_wallets(history: EventStore, role: Role, minimum: int) -> frozenset[str]:

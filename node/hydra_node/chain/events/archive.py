@@ -94,13 +94,6 @@ class Archive:
         values = (_signature_key(opening), _signature_key(closing), self.last_block)
         return list(self._read(_Filter("INDEXED BY by_topic_0", condition, values), 0, self.last_block))
 
-    def first_after(self, time: float) -> ContractEvent | None:
-        """Return the first event later than a chain time. It walks back from the newest, so suits recent times."""
-        query = "SELECT block FROM logs WHERE block <= ? AND timestamp <= ? ORDER BY block DESC LIMIT 1"
-        with self.reading() as db:
-            earlier = db.execute(query, (self.last_block, time)).fetchone()
-        return next(self.all(earlier[0] + 1 if earlier else 0), None)
-
     def _read(self, chosen: _Filter, first: int, last: int, *, newest_first: bool = False) -> Iterator[ContractEvent]:
         """Yield events page by page. No cursor stays open between pages, since the caller may query meanwhile."""
         if newest_first:

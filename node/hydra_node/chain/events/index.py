@@ -124,16 +124,6 @@ class EventIndex:
             candidates = archived + self._recent(opening, {}, _START, _END)
             return [each for each in candidates if not self._matches(closing, {"job_id": each.job_id})]
 
-    def first_after(self, time: float) -> ContractEvent | None:
-        """Return the first event later than a chain time in seconds, if any. As `before`, it selects that time."""
-        with self._index_lock:
-            offset = bisect_right(self._events, time, key=attrgetter("timestamp"))
-            if not offset:
-                (archived,) = self._recall(("after", time), lambda archive: [archive.first_after(time)]) or [None]
-                if archived:
-                    return cast(ContractEvent, archived)
-            return self._events[offset] if offset < len(self._events) else None
-
     def fold(
         self,
         rule: Fold[S],

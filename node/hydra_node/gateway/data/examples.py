@@ -1,21 +1,25 @@
-"""Example rows, which show contributors what a campaign wants.
+"""What the page shows of a campaign: its prompts, and example rows. Both load in the background, so no request waits.
 
-They come from the sponsor's public reference set, never from a submission. Its items hold raw pixels and samples, so no
-stranger's file reaches a decoder.
+Examples come from the sponsor's reference set. Items hold raw pixels and samples, so no stranger's file
+reaches a decoder.
 """
 
 import logging
 from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import chain, zip_longest
 
 from hydra_node.datasets import items
+from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.gateway.data.previews import Preview, preview_row
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.errors import StorageError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.web.cache import DocumentCache
 
@@ -36,19 +40,45 @@ def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy)
     return cache.load(_read_and_discard, store, policy.reference, policy.view).value or []
 
 
+def prompts_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> Prompts | None:
+    """Return a campaign's prompts, or None if it has no valid ones or they are still loading."""
+    if policy.prompts is None:
+        return None
+    # The cache's keys must be hashable, which a policy is not.
+    return cache.load(_read_prompts, store, policy.canonical_bytes()).value
+
+
+def _read_prompts(ipfs: IpfsClient, store: BlockStore, encoded_policy: bytes) -> Prompts | None:
+    policy = CampaignPolicy.from_bytes(encoded_policy)
+    assert policy.prompts is not None
+    try:
+        with _discarding(store, policy.prompts.cid):
+            return download_prompts(ipfs, policy)
+    except (MalformedSubmissionError, TooLargeError) as error:  # the cache would retry, but these bytes never change
+        _log.warning("invalid prompts %s: %s", policy.prompts.cid, error)
+        return None
+
+
 def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, view: RowView) -> list[Example]:
-    """Leave no reference on disk, because anybody can open campaigns and no budget covers them."""
-    cid = Cid.parse(reference)
+    with _discarding(store, reference):
+        try:
+            return read_examples(ipfs, reference, view)
+        except StorageError as error:
+            if not store.has(Cid.parse(reference)):
+                raise  # nothing has arrived, so a retry is cheap
+            _log.warning("no examples from the reference %s: %s", reference, error)
+            return []
+
+
+@contextmanager
+def _discarding(store: BlockStore, name: str) -> Iterator[None]:
+    """Leave no download on disk, because anybody can open campaigns and no budget covers them."""
+    cid = Cid.parse(name)
     was_stored = store.has(cid)
     try:
-        return read_examples(ipfs, reference, view)
-    except StorageError as error:
-        if not store.has(cid):
-            raise  # nothing has arrived, so a retry is cheap
-        _log.warning("no examples from the reference %s: %s", reference, error)
-        return []
+        yield
     finally:
-        if not was_stored and store.has(cid) and cid not in store.pins():
+        if not was_stored and store.has(cid) and not store.is_pinned(cid):
             store.discard(cid)
 
 

@@ -36,13 +36,14 @@ from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import permits
 from hydra_node.gateway.data.budget import DAY_SECONDS, BudgetCharge, Cost, RelayRefusedError, admit
-from hydra_node.gateway.data.examples import Example, examples_of
-from hydra_node.gateway.data.prompts import assign, prompts_of
+from hydra_node.gateway.data.examples import Example, examples_of, prompts_of
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.protocol.access import has_private_reference
+from hydra_node.protocol.campaigns.assignment import fetch_counts
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
@@ -50,6 +51,7 @@ from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import (
     commit_authorization,
@@ -207,19 +209,19 @@ class Relayer:
 
     def examples(self, policy: CampaignPolicy) -> list[Example]:
         """Return the items that the page may show for a campaign, once they have been fetched."""
+        if has_private_reference(self.client, policy):
+            return []
         return examples_of(self._references, self._host.store, policy)
 
     def prompts(self, policy: CampaignPolicy) -> Prompts | None:
         """Return a campaign's prompts, if it has any and they have been fetched."""
         return prompts_of(self._prompts, self._host.store, policy)
 
-    def assign(
-        self, campaign: int, policy: CampaignPolicy, account: str, count: int, *, link_key: str, answered: Sequence[int]
-    ) -> list[int] | None:
-        """Return the indices of the prompts that an account should answer next, as `prompts.assign` does."""
-        sources = (self._prompts, self._host.store, self._history)
-        return assign(
-            *sources, campaign, policy, contributor=account, count=count, link_key=link_key, answered=answered
+    async def counts(self, campaign: int, account: str, prompts: Prompts) -> bytes:
+        """Return the validators' counts of a campaign's prompts for an account, or zeros if none of them answers."""
+        validators = await asyncio.to_thread(committee_peers, self.client, campaign)
+        return await fetch_counts(self._host, validators.values(), campaign, account, len(prompts)) or bytes(
+            len(prompts)
         )
 
     def commit_end(self, campaign: int) -> int:

@@ -22,9 +22,11 @@ from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.budget import RelayRefusedError, fits_share
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
+from hydra_node.protocol.campaigns.assignment import most_needed, starting_point
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.web.server import IDLE_SECONDS, client_subnet
 
@@ -126,6 +128,7 @@ class DataApi:
             "languages": policy.languages,
             "license": policy.license,
             "consent": policy.consent,
+            "is_hosted": self._relayer.client.rpc.host_key is not None,
             "number": number,
             "modality": policy.view.modality,
             "columns": [uploads.describe_column(policy, column) for column in policy.columns],
@@ -180,26 +183,25 @@ class DataApi:
         campaign = int(request.match_info["campaign"])
         policy = self._policy(campaign)
 
-        def choose(passed: list[int]) -> list[dict[str, Any]] | None:
-            prompts = self._relayer.prompts(policy)
-            if prompts is None:
-                return None
-            indices = self._relayer.assign(
-                campaign, policy, account, PROMPTS_AT_ONCE, link_key=link_key, answered=passed
-            )
-            if indices is None:
-                return None
+        def choose(prompts: Prompts, counts: bytes, passed: set[int]) -> list[dict[str, Any]]:
+            start = starting_point(self._relayer.client.history, campaign, account, link_key)
+            indices = most_needed(counts, start, PROMPTS_AT_ONCE, passed)
             return [
                 {"index": each, "cells": preview_row(prompts.columns, prompts.row(each), PROMPT_SIDE)}
                 for each in indices
             ]
 
-        async with self._received(request, MAX_PASSED_BYTES) as body, self._workers:
+        async with self._received(request, MAX_PASSED_BYTES) as body:
             try:
-                passed = msgspec.json.decode(body, type=list[Annotated[int, msgspec.Meta(ge=0)]])
+                passed = msgspec.json.decode(body, type=list[Annotated[int, msgspec.Meta(ge=0, lt=2**31)]])
             except (msgspec.DecodeError, RecursionError) as error:
                 raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
-            return web.json_response(await asyncio.to_thread(choose, passed))
+            prompts = self._relayer.prompts(policy)
+            if prompts is None:
+                return web.json_response(None)
+            counts = await self._relayer.counts(campaign, account, prompts)
+            async with self._workers:
+                return web.json_response(await asyncio.to_thread(choose, prompts, counts, set(passed)))
 
     async def _upload(self, request: web.Request) -> web.StreamResponse:
         """Receive items and return the values that the contributor must sign, or else the personal data in them."""

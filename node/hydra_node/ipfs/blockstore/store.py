@@ -302,6 +302,10 @@ class BlockStore:
         """Return the roots of the pinned DAGs."""
         return set(self._pins)
 
+    def is_pinned(self, cid: Cid) -> bool:
+        """Return whether `cid` is one of `pins`."""
+        return cid in self._pins
+
     def walk(self, root: Cid) -> Iterator[Cid]:
         """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
         return walk_dag(root, self._links)

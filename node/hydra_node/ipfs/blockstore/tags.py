@@ -19,6 +19,11 @@ def node(name: str, file: Cid) -> dag.Node:
     return {"tag": name, "file": file}
 
 
+def exists(store: BlockStore, name: str, file: Cid) -> bool:
+    """Return whether a tag with this name keeps `file`."""
+    return store.is_pinned(Cid.of(Multicodec.DAG_CBOR, dag.encode(node(name, file))))
+
+
 def read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
     """Return a tag's name and file. Any other pin has an empty name and refers to itself."""
     try:

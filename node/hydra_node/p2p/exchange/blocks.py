@@ -7,6 +7,9 @@ As in BitTorrent, the downloaders of a large file announce it before they have i
 and serve each other, which takes load off the first provider. A download is only a shortcut: if it stalls, it ends
 quietly, and `FetchingReader` searches for each remaining block with `BlockExchange.fetch`, which withstands hostile
 peers.
+
+On a hosted network, a block goes only to the host, to the node's own member, and to those whom `BlockExchange.allows`
+names. `protocol.access` derives that from the chain.
 """
 
 import asyncio
@@ -15,10 +18,11 @@ import hashlib
 import itertools
 import logging
 import random
+import secrets
 import time
 import weakref
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
 from cachetools import FIFOCache, TTLCache
 
@@ -29,7 +33,7 @@ from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.links import probable_links
 from hydra_node.ipfs.threads import to_decoding_thread, to_store_thread
-from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerError, RemoteError
+from hydra_node.p2p.errors import BlockRefusedError, BlockUnavailableError, MalformedFrameError, PeerError, RemoteError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.node.peer import BLOCKS_PROTOCOL, PeerNode
@@ -42,6 +46,11 @@ log = logging.getLogger(__name__)
 
 
 PROTOCOL = BLOCKS_PROTOCOL
+POSSESSION_PROTOCOL = "possession/1"
+"""A request is a nonce and a binary CID. The response is the SHA-256 of the nonce and all blocks under that root."""
+NONCE_BYTES = 32
+REFUSAL_SECONDS = 5.0
+"""How long a refused block is asked for. The peer may not have seen yet what the chain has just allowed."""
 PROVIDER_TTL = 3600.0
 FETCH_SECONDS = 30.0
 REQUEST_SECONDS = 15.0
@@ -66,6 +75,7 @@ class BlockExchange:
     Attributes:
         uploads: Shares `upload_limit`, in bytes per second, among all of the node's transfers.
         banned: The peers that sent a false block. They are not asked again.
+        allows: Tells whether the member with an account may get a block, on a hosted network. It may block.
     """
 
     def __init__(self, node: PeerNode, store: BlockStore, upload_limit: float | None = None) -> None:
@@ -73,6 +83,8 @@ class BlockExchange:
         self._store = store
         self.uploads = UploadScheduler(upload_limit, node.origin)
         self.banned = TTLCache[PeerId, None](MAX_BANS, BAN_SECONDS)
+        self.allows: Callable[[str, Cid], bool] = lambda _account, _cid: False
+        self._refused = TTLCache[Cid, None](MAX_PARENTS, REFUSAL_SECONDS)
         self._parents = FIFOCache[bytes, tuple[PeerId, ...]](MAX_PARENTS)
         self._recent: list[PeerId] = []  # the peers that last delivered a block, latest first
         self._provided: Counter[Cid] = Counter()
@@ -80,6 +92,7 @@ class BlockExchange:
         self._rotation = itertools.count()
         self._serving = HandlerThreads(PROTOCOL, node.subnet, threads=8, share=4)
         node.handle(PROTOCOL, self._serve)
+        node.handle(POSSESSION_PROTOCOL, self._prove_possession)
 
     async def provide(self, cid: Cid) -> None:
         """Publish a provider record for the DAG rooted at `cid` while the node runs. Does nothing in client mode."""
@@ -135,8 +148,17 @@ class BlockExchange:
         try:
             async with asyncio.timeout(limit), lock:
                 delay = FIRST_RETRY_SECONDS
+                believes_refusal_at = time.monotonic() + REFUSAL_SECONDS
                 while not (await to_store_thread(self._store.has, cid) or await self._search(cid)):
-                    await self.pause(delay)
+                    if cid in self._refused and time.monotonic() >= believes_refusal_at:
+                        # Callers treat this like any missing block, since a hostile peer can refuse what others have.
+                        raise ContentNotFoundError(
+                            f"block {cid} was refused, and not found elsewhere: on a hosted network, data reaches "
+                            "only the host, its sponsor and those who train on it",
+                            remedy="ask its sponsor or the host for a copy",
+                        )
+                    # Longer with many connections, so that the rate of requests stays bounded.
+                    await asyncio.sleep(delay * max(1, len(self._node.peers) / MAX_FALLBACK_PEERS))
                     delay = min(2 * delay, MAX_RETRY_SECONDS)
         except TimeoutError as error:
             raise ContentNotFoundError(
@@ -178,10 +200,6 @@ class BlockExchange:
         if fallback:
             yield fallback if exhaustive else fallback[:MAX_FALLBACK_PEERS]
 
-    async def pause(self, seconds: float) -> None:
-        """Wait between exhaustive searches, longer with many connections, so that the request rate stays bounded."""
-        await asyncio.sleep(seconds * max(1, len(self._node.peers) / MAX_FALLBACK_PEERS))
-
     async def request_block(self, peer: PeerId, cid: Cid) -> bytes:
         """Request one block from one peer, and verify it.
 
@@ -196,6 +214,42 @@ class BlockExchange:
             self.banned[peer] = None
             raise MalformedFrameError(f"peer {peer} sent {len(block)} bytes that are not block {cid}")
         return block
+
+    async def require_possession(self, account: str, root: Cid) -> None:
+        """On a hosted network, have a member prove that it has every block of a DAG that this node has stored.
+
+        That this node could fetch the DAG proves nothing, since the host gets anybody's blocks.
+
+        Raises:
+            ContentNotFoundError: No machine of the member with this `account` gave the proof within `FETCH_SECONDS`.
+        """
+        admission = self._node.admission
+        if admission is None or self._node.client_mode:  # a guest, such as a verifier's, passes nothing on
+            return
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        started = time.monotonic()
+        expected = await to_store_thread(self._digest, nonce, root)
+        timeout = REQUEST_SECONDS + 10 * (time.monotonic() - started)  # the member's disk may be much slower
+        deadline = time.monotonic() + FETCH_SECONDS
+        while time.monotonic() < deadline:
+            for peer in self._node.peers:
+                member = admission.entry_of(peer)
+                if member is None or member.account != account:
+                    continue
+                try:
+                    proof = await self._node.request(peer, POSSESSION_PROTOCOL, nonce + bytes(root), timeout=timeout)
+                    if proof.body == expected:
+                        return
+                except PeerError as error:
+                    log.debug("no proof of %s from %s: %s", root, peer, error)
+            await asyncio.sleep(HEDGE_SECONDS)
+        raise ContentNotFoundError(f"{account} has not shown that it has {root}", remedy="keep its node online")
+
+    def _digest(self, nonce: bytes, root: Cid) -> bytes:
+        digest = hashlib.sha256(nonce)  # first, or a digest that was once computed could be extended
+        for cid in self._store.walk(root):
+            digest.update(self._store.get(cid))
+        return digest.digest()
 
     # Fetching
 
@@ -255,6 +309,8 @@ class BlockExchange:
         try:
             return await self.request_block(peer, cid)
         except PeerError as error:
+            if self._node.admission and isinstance(error, RemoteError) and error.name == BlockRefusedError.__name__:
+                self._refused[cid] = None
             log.debug("no block %s from %s: %s", cid, peer, error)
         except (OSError, MemoryError):
             raise
@@ -281,6 +337,7 @@ class BlockExchange:
         cid = Cid.from_bytes(message.body)
         try:
             size = await self._serving.run(peer, self._store.size, cid)
+            await self._require_access(peer, cid)
             if self._node.is_stranger(peer):
                 # Strangers first wait in a queue of their own, so that no number of them can crowd out the others.
                 await self._node.stranger_uploads.acquire(peer, size)
@@ -288,6 +345,28 @@ class BlockExchange:
             return Message(payload=await self._serving.run(peer, self._store.get, cid))
         except StorageError as error:  # its text would reveal the store's path
             raise BlockUnavailableError(f"block {cid} is not here") from error
+
+    async def _require_access(self, peer: PeerId, cid: Cid) -> None:
+        admission = self._node.admission
+        if admission is None:
+            return
+        member = admission.entry_of(peer)
+        if member is not None and (member.is_host or member == admission.own_entry):
+            return
+        if self._node.client_mode:  # it does not know who may have the block, so it must not seem to refuse
+            raise BlockUnavailableError(f"block {cid} is not served here")
+        if member is None or not await self._serving.run(peer, self.allows, member.account, cid):
+            raise BlockRefusedError(f"block {cid} is not for this member")
+
+    async def _prove_possession(self, peer: PeerId, message: Message) -> Message:
+        member = self._node.admission and self._node.admission.entry_of(peer)
+        if not (member and member.is_host):  # or a member could pass the host's challenge on to a real holder
+            raise BlockRefusedError("only the host of a hosted network may ask for a proof of possession")
+        nonce, root = message.body[:NONCE_BYTES], Cid.from_bytes(message.body[NONCE_BYTES:])
+        try:
+            return Message(await self._serving.run(peer, self._digest, nonce, root))
+        except StorageError as error:
+            raise BlockUnavailableError(f"{root} is not here in full") from error
 
 
 def provider_key(cid: Cid) -> str:

@@ -8,10 +8,11 @@ import asyncio
 import contextlib
 import hashlib
 import logging
+import struct
 from collections.abc import Sequence
 
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.admission import MAX_MEMBERS, MemberFilter
+from hydra_node.p2p.admission import MAX_MEMBERS, MemberEntry, MemberFilter
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, PeerId
 from hydra_node.p2p.transport.frames import Message
@@ -23,10 +24,12 @@ PROTOCOL = "members/1"
 HOLD_SECONDS = 120.0
 """How long the host holds a request while nothing changes."""
 PAUSE_SECONDS = 0.25  # so that a host which answers at once cannot keep a member busy
+_ENTRY = struct.Struct(f"{PUBLIC_KEY_SIZE}s42s?")  # the key, the account as text, and whether it is the host's
 
 
 def _encode(admission: MemberFilter) -> bytes:
-    return b"".join(sorted(admission.members))
+    entries = sorted(admission.members.items())
+    return b"".join(_ENTRY.pack(key, each.account.encode("latin-1"), each.is_host) for key, each in entries)
 
 
 def _digest(admission: MemberFilter) -> bytes:
@@ -63,8 +66,9 @@ async def _resolve(addresses: Sequence[PeerAddress]) -> list[PeerAddress]:
     return resolved
 
 
-def _decode(response: Message) -> list[bytes]:
-    if len(response.payload) > MAX_MEMBERS * PUBLIC_KEY_SIZE:
-        raise MalformedFrameError("the list of members is too long", expected=f"at most {MAX_MEMBERS} keys")
-    keys = bytes(response.payload)
-    return [keys[start : start + PUBLIC_KEY_SIZE] for start in range(0, len(keys), PUBLIC_KEY_SIZE)]
+def _decode(response: Message) -> dict[bytes, MemberEntry]:
+    size = len(response.payload)
+    if size > MAX_MEMBERS * _ENTRY.size or size % _ENTRY.size:
+        raise MalformedFrameError(f"the list of members has {size} bytes", expected=f"up to {MAX_MEMBERS} entries")
+    entries = _ENTRY.iter_unpack(response.payload)
+    return {key: MemberEntry(account.rstrip(b"\0").decode("latin-1"), is_host) for key, account, is_host in entries}

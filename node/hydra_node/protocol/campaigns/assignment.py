@@ -1,57 +1,52 @@
 """Which prompts a contributor should answer next.
 
-Nobody hands out or reserves prompts. Each gateway and each contributor's computer counts the revealed answers itself,
-and calls `most_needed`. The result is advice: an answer to any posted prompt is paid alike.
+Nobody hands out or reserves prompts. The validators hold the submissions, so they count the answers, and tell anybody
+one byte for each prompt (protocol `counts/1/CAMPAIGN`). A contributor's computer or a gateway then calls `most_needed`,
+without reading anybody's submission. The result is advice: an answer to any posted prompt is paid alike.
 """
 
+import contextlib
 import hashlib
 import logging
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from hydra_node.chain.bindings.events import Committed, Invited, Revealed, Revoked
+from hydra_node.chain.bindings.events import Committed, Invited
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
-from hydra_node.datasets import items
-from hydra_node.datasets.errors import MalformedSubmissionError
-from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
-from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.campaigns.capacity import payload_limit
-from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.campaigns.invitations import invitations_used
-from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
+from hydra_node.p2p.transport.frames import Message
 
 _GOLDEN_RATIO = (1 + math.sqrt(5)) / 2  # its multiples spread evenly over a circle, however many there are
-_DOWNLOADS = 4  # at once
+ANSWERED = 255
+"""The count of a prompt that the contributor has answered itself."""
+REQUEST_SECONDS = 5.0
 
 _log = logging.getLogger(__name__)
 
 
 class Answers(NamedTuple):
-    """The indices of the prompts that one submission answers."""
+    """The digests of the prompts that one submission answers."""
 
     contributor: str
     is_invited: bool
-    prompts: frozenset[int]
+    prompts: frozenset[bytes]
 
 
-def most_needed(total: int, answers: Iterable[Answers], contributor: str, start: float, count: int) -> list[int]:
-    """Return the indices of up to `count` prompts that a contributor has not answered, the most needed first.
+def count_answers(posted: Sequence[bytes], answers: Iterable[Answers], contributor: str) -> bytes:
+    """Return a count for each of the `posted` digests of prompts. The lower it is, the more the prompt is needed.
 
-    Args:
-        total: The number of prompts.
-        answers: The submissions so far, as far as they can be read.
-        contributor: The contributor's address.
-        start: Where it begins among equally needed prompts, from 0 to 1. See `starting_point`.
-        count: The most prompts to return.
+    Nothing is scored yet, and wallets are free. So each invited person counts twice, and all strangers together once.
+    A prompt that `contributor` has answered has the count `ANSWERED`.
     """
-    own: set[int] = set()
-    by_strangers: set[int] = set()
-    by_invited: dict[str, set[int]] = defaultdict(set)
+    own: set[bytes] = set()
+    by_strangers: set[bytes] = set()
+    by_invited: dict[str, set[bytes]] = defaultdict(set)
     for each in answers:
         if each.contributor.lower() == contributor.lower():
             own |= each.prompts
@@ -59,13 +54,27 @@ def most_needed(total: int, answers: Iterable[Answers], contributor: str, start:
             by_invited[each.contributor] |= each.prompts
         else:
             by_strangers |= each.prompts
-    people = Counter(index for answered in by_invited.values() for index in answered)
+    people = Counter(prompt for answered in by_invited.values() for prompt in answered)
 
-    # Nothing is scored yet, and wallets are free. So all strangers together count for less than one invited person.
+    def count(prompt: bytes) -> int:
+        return ANSWERED if prompt in own else min(2 * people[prompt] + (prompt in by_strangers), ANSWERED - 1)
+
+    return bytes(map(count, posted))
+
+
+def most_needed(counts: bytes, start: float, count: int, passed: Collection[int] = ()) -> list[int]:
+    """Return the indices of the prompts that a contributor should answer next, the most needed first.
+
+    Args:
+        counts: The result of `count_answers` for the contributor.
+        start: Where it begins among equally needed prompts, from 0 to 1. See `starting_point`.
+        count: The most prompts to return.
+        passed: Further prompts to leave out, such as those that it has skipped.
+    """
     tiers = defaultdict(list)
-    for index in range(total):
-        if index not in own:
-            tiers[people[index], index in by_strangers].append(index)
+    for index, answers in enumerate(counts):
+        if answers != ANSWERED and index not in passed:
+            tiers[answers].append(index)
     order: list[int] = []
     for _, tier in sorted(tiers.items()):
         first = int(start * len(tier))
@@ -99,61 +108,33 @@ def _add_ranks(previous: dict[str, int], new: Sequence[Invited]) -> dict[str, in
 _RANKS: Fold[dict[str, int]] = Fold((Invited,), {}, _add_ranks)
 
 
-def standing_reveals(history: EventStore, campaign: int) -> list[Revealed]:
-    """Return the revealed submissions that were not withdrawn, those of invited contributors first."""
-    withdrawn = {each.submission_id for each in history.find(Revoked, job_id=campaign)}
-    invited = invitations_used(history, campaign)
-    reveals = [each for each in history.find(Revealed, job_id=campaign) if each.submission_id not in withdrawn]
-    return sorted(reveals, key=lambda each: each.submission_id not in invited)
+@contextlib.contextmanager
+def serve_counts(
+    host: Host, campaign: int, posted: Sequence[bytes], read_answers: Callable[[], Iterable[Answers]]
+) -> Iterator[None]:
+    """Answer `fetch_counts` as a validator while the context is active. `read_answers` is called in a thread."""
+    serving = HandlerThreads("counts", host.node.subnet, threads=1)
+
+    async def respond(peer: PeerId, message: Message) -> Message:
+        contributor = message.body.decode(errors="replace")
+        return Message(payload=await serving.run(peer, lambda: count_answers(posted, read_answers(), contributor)))
+
+    unregister = host.node.handle(f"counts/1/{campaign}", respond)
+    try:
+        yield
+    finally:
+        unregister()
 
 
-def download_answers(ipfs: IpfsClient, prompts: Prompts, reveal: Revealed) -> frozenset[int]:
-    """Return the prompts that a submission answers. Blocking; raises HydraError."""
-    packed = ipfs.cat(Cid.parse(reveal.cid), payload_limit(prompts.view, reveal.item_count), timeout=FETCH_TIMEOUT)
-    found = items.unpack(packed, max_items=reveal.item_count)
-    indices = (prompts.find(item) for item in found if prompts.view.is_well_formed(item))
-    return frozenset(index for index in indices if index is not None)
-
-
-class AnswerLog:
-    """What the submissions of one campaign answer, as far as they have been read. Thread-safe.
-
-    Attributes:
-        attempted: The IDs of the submissions that were read, or found to be unavailable.
-    """
-
-    def __init__(self, history: EventStore, campaign: int) -> None:
-        self.attempted: set[int] = set()
-        self._history = history
-        self._campaign = campaign
-        self._answered: dict[int, frozenset[int]] = {}
-
-    def read(self, download: Callable[[Revealed], frozenset[int]], contributor: str = "") -> int:
-        """Call `download` for all unread submissions, or one contributor's, and return how many are unavailable."""
-
-        def attempt(reveal: Revealed) -> None:
-            try:
-                self._answered[reveal.submission_id] = download(reveal)
-            except (InvalidCidError, MalformedNodeError, MalformedSubmissionError, TooLargeError) as error:
-                _log.info("submission %d answers no prompt: %s", reveal.submission_id, error)
-                self._answered[reveal.submission_id] = frozenset()
-            except StorageError as error:
-                _log.info("submission %d is unavailable: %s", reveal.submission_id, error)
-            self.attempted.add(reveal.submission_id)
-
-        reveals = standing_reveals(self._history, self._campaign)
-        if contributor:
-            reveals = [each for each in reveals if each.contributor == contributor]
-        unread = [each for each in reveals if each.submission_id not in self._answered]
-        with ThreadPoolExecutor(_DOWNLOADS, thread_name_prefix="answers") as pool:
-            list(pool.map(attempt, unread))
-        return sum(each.submission_id not in self._answered for each in unread)
-
-    def answers(self) -> list[Answers]:
-        """Return the answers of the submissions that were read and still stand."""
-        invited = invitations_used(self._history, self._campaign)
-        return [
-            Answers(each.contributor, each.submission_id in invited, self._answered[each.submission_id])
-            for each in standing_reveals(self._history, self._campaign)
-            if each.submission_id in self._answered
-        ]
+async def fetch_counts(
+    host: Host, validators: Iterable[PeerId], campaign: int, contributor: str, total: int
+) -> bytes | None:
+    """Ask a campaign's `validators` for the counts of its `total` prompts. Return None if none of them answers."""
+    for peer in validators:
+        try:
+            reply = await host.node.request(peer, f"counts/1/{campaign}", contributor.encode(), timeout=REQUEST_SECONDS)
+            if len(reply.payload) == total:
+                return bytes(reply.payload)
+        except PeerError as error:
+            _log.info("no counts of campaign %d from %s: %s", campaign, peer, error)
+    return None

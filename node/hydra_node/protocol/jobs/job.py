@@ -66,8 +66,14 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
 
     # Both shapes are checked before any link is followed.
     dataset = open_dataset(ipfs, Cid.parse(spec.dataset))
-    program_bytes = sum(file.size for file in program_files(ipfs, spec))
+    program_files(ipfs, spec)
     _pin_checked(ipfs, dataset.cid, _with_links(dataset.nbytes), tag, "dataset")
+    pin_program(ipfs, spec, tag)
+
+
+def pin_program(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
+    """Download and pin only a job's program, as `pin_inputs` does. Blocking; raises StorageError."""
+    program_bytes = sum(file.size for file in program_files(ipfs, spec))
     pin(ipfs, Cid.parse(spec.program), _with_links(program_bytes), tag, "program")
 
 

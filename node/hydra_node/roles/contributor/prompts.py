@@ -12,18 +12,13 @@ from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers.table import Table
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Listener
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.answer_sheet import heading, read_answers, write_sheet
-from hydra_node.protocol.campaigns.assignment import (
-    AnswerLog,
-    Answers,
-    download_answers,
-    most_needed,
-    starting_point,
-)
+from hydra_node.protocol.campaigns.assignment import ANSWERED, fetch_counts, most_needed, starting_point
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.schedule import has_closed
+from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.invitation_links import key_of
@@ -49,18 +44,17 @@ def save_prompts(session: Session, campaign: int, folder: Path, count: int, invi
     if has_closed(client, campaign):
         raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node job list")
 
-    async def fetch(_: Listener) -> tuple[CampaignPolicy, Prompts, list[Answers]]:
+    async def fetch(_: Listener) -> tuple[CampaignPolicy, Prompts, bytes]:
         async with WalletNode(session).guest(client) as host:
             policy = await fetch_policy(client, host, campaign)
             if policy.prompts is None:
                 raise HydraError(f"campaign {campaign} has no prompts", remedy="send your own data with: data submit")
             prompts = await asyncio.to_thread(download_prompts, host.ipfs, policy)
-            answers = await asyncio.to_thread(_answers, session, host.ipfs, campaign, prompts, only_own=False)
-            return policy, prompts, answers
+            return policy, prompts, await _counts(session, host, campaign, prompts)
 
-    policy, prompts, answers = session.run(fetch)
+    policy, prompts, counts = session.run(fetch)
     start = starting_point(client.history, campaign, client.address, link_key)
-    chosen = most_needed(len(prompts), answers, client.address, start, min(count, room))
+    chosen = most_needed(counts, start, min(count, room))
     if not chosen:
         raise HydraError(f"you have answered all prompts of campaign {campaign}")
     folder.mkdir(parents=True, exist_ok=True)
@@ -87,28 +81,24 @@ def check_answers(table: Table, prompts: Prompts) -> list[Item]:
     return [item for _, item in located]
 
 
-def warn_of_second_answers(
-    session: Session, ipfs: IpfsClient, campaign: int, prompts: Prompts, found: Sequence[Item]
+async def warn_of_second_answers(
+    session: Session, host: Host, campaign: int, prompts: Prompts, found: Sequence[Item]
 ) -> None:
-    """Warn of items that answer a prompt again. It is allowed, since the first answer may yet be rejected. Blocking."""
-    earlier = [each.prompts for each in _answers(session, ipfs, campaign, prompts, only_own=True)]
-    again = len(found) - len(set(map(prompts.find, found)).difference(*earlier))
+    """Warn of items that answer a prompt again. It is allowed, since the first answer may yet be rejected."""
+    counts = await _counts(session, host, campaign, prompts)
+    earlier = [index for index, count in enumerate(counts) if count == ANSWERED]
+    again = len(found) - len(set(map(prompts.find, found)).difference(earlier))
     if again:
         session.note(f"WARNING: {again:,} of {len(found):,} rows answer a prompt again; only one answer is paid")
 
 
-def _answers(session: Session, ipfs: IpfsClient, campaign: int, prompts: Prompts, *, only_own: bool) -> list[Answers]:
-    """Read the campaign's submissions."""
+async def _counts(session: Session, host: Host, campaign: int, prompts: Prompts) -> bytes:
     client = session.signer
-
-    def download(reveal: Revealed) -> frozenset[int]:
-        return download_answers(ipfs, prompts, reveal)
-
-    log = AnswerLog(client.history, campaign)
-    unavailable = log.read(download, client.address if only_own else "")
-    if unavailable:
-        session.note(f"could not fetch {pluralize(unavailable, 'submission')}, whose answers are therefore not counted")
-    return log.answers()
+    validators = await asyncio.to_thread(committee_peers, client, campaign)
+    counts = await fetch_counts(host, validators.values(), campaign, client.address, len(prompts))
+    if counts is None and client.history.latest(Revealed, job_id=campaign):
+        session.note("no validator said which prompts have answers, so earlier answers are not counted, not even yours")
+    return counts or bytes(len(prompts))
 
 
 def _describe(column: Column) -> str:

@@ -20,6 +20,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Scored
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.access import describe_readers
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.languages import others_among
@@ -68,7 +69,7 @@ def submit(
             await asyncio.to_thread(warn_of_languages, session.note, table.name, policy.view, found, policy.languages)
             is_committed = await submitter.is_committed(prepared)
             if prompts and not is_committed:
-                await asyncio.to_thread(warn_of_second_answers, session, host.ipfs, campaign, prompts, found)
+                await warn_of_second_answers(session, host, campaign, prompts, found)
             return policy, prepared, is_committed
 
     async def contribute(report: Listener) -> int:
@@ -158,7 +159,7 @@ def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items:
     return (
         f"Submit {pluralize(items, 'item')} under {policy.license} to '{policy.title}', "
         f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
-        f"(up to {most} if others commit first)? You agree: {policy.consent}"
+        f"(up to {most} if others commit first)? {describe_readers(client)} You agree: {policy.consent}"
     )
 
 

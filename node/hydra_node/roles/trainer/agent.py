@@ -204,7 +204,6 @@ class Trainer:
         self._client = client = finder.client
         self._options = options = finder.options
         self._job_id = chosen.job.job_id
-        self._samples_per_s = chosen.samples_per_s
         self._fault = chosen.fault
         self._monitor = JobMonitor(client, self._job_id, finder.report, options.folder.parent)
         self._report = self._monitor.report
@@ -231,13 +230,17 @@ class Trainer:
         async with self._joined(), self._online():
             while await self._wait_until_available():
                 async with self._computing():
-                    # The committee begins each launch at the head, which is the last step that it has certified.
-                    while await session.wait_for_launch():
-                        await session.fetch_checkpoint()
-                        # In each step: compute and sign a gradient, reduce it with the swarm, and apply the sum.
-                        # The signed step goes into the journal, from which validators fetch and certify it.
-                        await session.train()
-                        await session.back_off_if_unpaid()
+                    if session.needs_seat:  # a hosted network gives the samples only to the job's trainers
+                        await session.try_out_once_seated(self._finder)
+                        continue
+                    async with session.loaded(self._options.worker):
+                        # The committee begins each launch at the head, which is the last step that it has certified.
+                        while await session.wait_for_launch():
+                            await session.fetch_checkpoint()
+                            # In each step: compute and sign a gradient, reduce it with the swarm, and apply the sum.
+                            # The signed step goes into the journal, from which validators fetch and certify it.
+                            await session.train()
+                            await session.back_off_if_unpaid()
             if self.has_moved_on:
                 # If a seat has come after all, the finder returns to this job. The node's duties claim earlier pay.
                 await self._monitor.retry(
@@ -318,14 +321,11 @@ class Trainer:
 
     @contextlib.asynccontextmanager
     async def _computing(self) -> AsyncIterator[None]:
-        """Keep the model in memory and watch the seat and the pay while the context is active."""
+        """Watch the seat and the pay while the context is active, and absorb the failures that a trainer survives."""
         try:
-            async with (
-                in_background(self._give_up_if_stalled(), self._watch_seat()),
-                self._session.loaded(self._options.worker),
-            ):
+            async with in_background(self._give_up_if_stalled(), self._watch_seat()):
                 yield
-        except JOB_FAULTS as error:
+        except (*JOB_FAULTS, registration.RegistrationError) as error:
             await self._drop(str(error))
         except (HydraError, OSError) as error:  # if it can pass, the trainer keeps its seat and loads the job again
             recovery = self._monitor.recovery
@@ -370,7 +370,7 @@ class Trainer:
     async def _give_up_if_stalled(self) -> None:
         """Look for other work once the job has paid next to nothing for a while, unless the operator chose the job."""
         spec = self.job.spec
-        step_seconds = estimate(spec, self.job.terms, self._samples_per_s, 0, 0).slow_link_seconds / spec.steps
+        step_seconds = estimate(spec, self.job.terms, self._session.samples_per_s, 0, 0).slow_link_seconds / spec.steps
         while self._options.follow:
             credited = self._session.credited
             had_begun = self._has_begun()

@@ -33,7 +33,7 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs
+from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs, pin_program
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
@@ -49,6 +49,7 @@ MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
 MAX_UNATTENDED_DAYS = 14  # the longest that a job which a trainer chose by itself may hold its stake
 PREFETCH_BYTES = 10**9  # during one wait, since anybody can open jobs that nobody will accept
+_BEST_SPEED = 1e12  # in samples/s; a job that is not worthwhile at this speed is refused before the speed is known
 
 _log = logging.getLogger(__name__)
 
@@ -61,12 +62,15 @@ class ChosenJob(NamedTuple):
         samples_per_s: This machine's speed, within its CPU limit.
         sandbox: The sandbox that has reproduced the job's first gradient. The trainer must close it.
         fault: If not empty, why the job is dropped. This wallet has had a seat in it, and must leave and claim.
+        needs_seat: Whether a hosted network withholds the samples until this wallet has a seat. The speed is then
+            unknown, and the trainer must call `JobFinder.try_out` once it is seated.
     """
 
     job: StoredJob
     samples_per_s: float
     sandbox: JobSandbox
     fault: str = ""
+    needs_seat: bool = False
 
 
 @dataclass
@@ -256,7 +260,11 @@ class JobFinder:
         if not fault:
             sandbox = self._take_spare()
             try:
-                return ChosenJob(job, await self._try_out(job, sandbox, is_new=is_new), sandbox)
+                await self._admit(job, is_new=is_new)
+                if is_new and self._is_hosted:
+                    await self._require_worthwhile(job, _BEST_SPEED)
+                    return ChosenJob(job, math.inf, sandbox, needs_seat=True)
+                return ChosenJob(job, await self.try_out(job, sandbox, is_new=is_new), sandbox)
             except BaseException as error:
                 sandbox.close()
                 if not isinstance(error, JOB_FAULTS):
@@ -273,32 +281,46 @@ class JobFinder:
         self._spare = JobSandbox()
         return sandbox
 
-    async def _try_out(self, job: StoredJob, sandbox: JobSandbox, *, is_new: bool) -> float:
-        """Fetch a job, and check this machine's memory, stake, disk space and arithmetic. Return its samples/s."""
+    @property
+    def _is_hosted(self) -> bool:
+        return self.host.node.admission is not None
+
+    async def _admit(self, job: StoredJob, *, is_new: bool) -> None:
+        """Check this machine's memory, stake and disk space for a job, which needs none of its samples."""
         job_id = job.job_id
         spec = job.spec
         profiler.check_memory(spec, self.options.worker.memory_limit)
-        remote = self.options.remote
-        if remote:
-            remote.admit(spec)
+        if self.options.remote:
+            self.options.remote.admit(spec)
         if is_new:
             size = await asyncio.to_thread(self._check_before_download, job_id, spec)
             text = f"job {job_id}: fetching {decimal(size)} for {describe_model(spec)}"
             self.report(Notice(text, Topic.FETCHING, job=job_id))
 
+    async def try_out(self, job: StoredJob, sandbox: JobSandbox, *, is_new: bool) -> float:
+        """Fetch a job into a sandbox, check this machine's arithmetic, and return its samples/s. Raises HydraError.
+
+        For a job that `is_new` to this wallet, it raises RegistrationError if that speed does not earn enough.
+        """
+        job_id = job.job_id
+        spec = job.spec
         tag = f"training/{job_id}"
         await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
         await asyncio.to_thread(pin_inputs, self.host.ipfs, spec, tag)
         speed = await asyncio.to_thread(self._check_and_measure, job, sandbox)
         release_freed_memory()
-        if is_new and self.options.job_id is None:
-            min_pay = self.options.least_hourly_pay(self.client.currency)
-            await asyncio.to_thread(require_worthwhile, self.client, job_id, spec.global_batch, speed, min_pay)
+        if is_new:
+            await self._require_worthwhile(job, speed)
         text = f"job {job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
         self.report(Notice(text, Topic.BENCHMARK))
-        if remote:
-            await remote.prepare(sandbox)
+        if self.options.remote:
+            await self.options.remote.prepare(sandbox)
         return speed
+
+    async def _require_worthwhile(self, job: StoredJob, speed: float) -> None:
+        if self.options.job_id is None:
+            min_pay = self.options.least_hourly_pay(self.client.currency)
+            await asyncio.to_thread(require_worthwhile, self.client, job.job_id, job.spec.global_batch, speed, min_pay)
 
     def _check_before_download(self, job_id: int, spec: TrainingSpec) -> int:
         """Check a job's terms, the stake and the disk, and return the bytes of the job's inputs that are missing."""
@@ -348,7 +370,8 @@ class JobFinder:
                     continue
                 allowance -= size
                 await asyncio.to_thread(disk.require_room, self.host.store, trainer_disk_bytes(spec, size), inputs)
-                await asyncio.to_thread(pin_inputs, self.host.ipfs, spec, tag)
+                # See `ChosenJob.needs_seat`.
+                await asyncio.to_thread(pin_program if self._is_hosted else pin_inputs, self.host.ipfs, spec, tag)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
                 self.report(Notice(text, Topic.PREFETCHED, job=job_id))
             except HydraError as error:  # if it persists, it is reported when the job has started

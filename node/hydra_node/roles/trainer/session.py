@@ -34,7 +34,7 @@ from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.selection import ChosenJob
+from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
 from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, PeerJournals, protocol_of, serve_journal
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.terminal import pluralize
@@ -98,19 +98,22 @@ class TrainingSession:
     """The stages of training that `Trainer.run` calls. The journal outlasts the process; `monitor` must be running.
 
     Attributes:
+        samples_per_s: This machine's speed in the job, within its CPU limit.
         credited: This trainer's samples in the steps so far, certified or not.
         gave_up: Why the trainer has stopped, if it has. Setting it ends the training.
+        needs_seat: Whether the job is still to be tried out, which takes a seat. See `ChosenJob`.
     """
 
     def __init__(self, host: Host, monitor: JobMonitor, chosen: ChosenJob, options: TrainerOptions) -> None:
         self.credited = 0
         self.gave_up: GaveUp | None = None
+        self.needs_seat = chosen.needs_seat
         self._host = host
         self._monitor = monitor
         self._options = options
         self._job = chosen.job
         self._spec = chosen.job.spec
-        self._samples_per_s = chosen.samples_per_s
+        self.samples_per_s = chosen.samples_per_s
         self._folder = options.folder / f"job-{monitor.job_id}"
         self._journal = Journal(self._folder / "journal")
         self._protocol = protocol_of(swarm_id(monitor.client, monitor.job_id, 0))
@@ -148,11 +151,20 @@ class TrainingSession:
 
         return serve_journal(self._host, self._protocol, self._journal, self._status, admits)
 
+    async def try_out_once_seated(self, finder: JobFinder) -> None:
+        """Wait for a first seat, and then fetch and try the job. Return early if this trainer may not train."""
+        monitor = self._monitor
+        await monitor.until(lambda: monitor.client.address in monitor.enrollment.seated_in or not self.may_train)
+        if self.may_train:
+            self._loaded_under = self._options.worker
+            self.samples_per_s = await finder.try_out(self._job, self._sandbox, is_new=True)
+            self.needs_seat = False
+
     @contextlib.asynccontextmanager
     async def loaded(self, worker: WorkerOptions) -> AsyncIterator[None]:
         """Open the job in its sandbox, and offer to take part in launches while the context is active."""
-        self._samples_per_s *= worker.cpu_limit / self._loaded_under.cpu_limit  # the owner may have changed it
-        self._grace = grace_seconds(self._spec, self._samples_per_s)
+        self.samples_per_s *= worker.cpu_limit / self._loaded_under.cpu_limit  # the owner may have changed it
+        self._grace = grace_seconds(self._spec, self.samples_per_s)
         self._loaded_under = worker
         job = self._job
         remote = self._options.remote
@@ -303,7 +315,7 @@ class TrainingSession:
 
     def _is_left_out(self) -> bool:
         batch = self._spec.global_batch
-        by_time = max(batch, pace.MAX_LEAD_SECONDS * self._samples_per_s)
+        by_time = max(batch, pace.MAX_LEAD_SECONDS * self.samples_per_s)
         tolerated = min(self._segment_steps * batch, by_time) + OMITTED_FRACTION * self.credited
         return self._workload.omitted > tolerated
 
@@ -389,7 +401,9 @@ class TrainingSession:
         part = self._part
         role = part.swarm.role if part.swarm is not None else MemberRole.FORMING
         has_swarm = role is MemberRole.MEMBER or (role is MemberRole.FORMING and part.is_founding)
-        if self._loaded is None:
+        if self.needs_seat and self._host.peer_id in self._monitor.enrollment.applicants and self.may_train:
+            activity = PeerActivity.APPLYING
+        elif self._loaded is None:
             activity = PeerActivity.SERVING
         elif part.is_active and has_swarm:
             activity = PeerActivity.TRAINING

@@ -14,6 +14,7 @@ from hydra_node.datasets import items
 from hydra_node.datasets.items import Item
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.access import describe_readers, has_private_reference
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import (
@@ -236,7 +237,9 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
         f"it is open for {format_wait(offer.duration)}; the pay and your dataset follow within "
         f"about {format_wait(seconds_until_pay(client, offer))}"
     )
-    session.note("reference: anybody in this network can read all of it, and phones show some of it as examples")
+    if not has_private_reference(client, policy):
+        session.note("reference: anybody in this network can read all of it, and phones show some of it as examples")
+    session.note(describe_readers(client))
     session.note(f"license: {policy.license}; contributors can withdraw their items from later jobs, even once paid")
     warn_if_unserved(session, offer, NO_TRAINERS)
     session.confirm(

@@ -13,6 +13,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.access import require_reader
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
@@ -54,6 +55,7 @@ async def follow(session: Session, host: Host, report: Listener, number: int, *,
     Without `wait`, return None once validators hold the reference set, and leave the rest to a background node.
     """
     client = session.signer
+    await require_reader(host, client, number)
     with resumable(client, number, report):
         recovery = await recovery_for(client, host, number, report)
         await recovery.run(lambda: serve_inputs(session, number, report, wait=wait))

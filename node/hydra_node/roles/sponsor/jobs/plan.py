@@ -124,7 +124,7 @@ def plan(
 
         draft = compiler.draft_model(ipfs, model_name, dataset, options, note)
         if publishes:
-            training_data.warn_of_sensitive_columns(ipfs, dataset, options.balance_by, report)
+            training_data.warn_of_sensitive_columns(ipfs, dataset, options.balance_by, report, is_hosted=is_hosted)
     else:
         from hydra_node.models import compiler, custom
 

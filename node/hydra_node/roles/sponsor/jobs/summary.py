@@ -127,7 +127,7 @@ def _describe_balance(plan: JobPlan) -> str:
 
 
 def _describe_publicity(plan: JobPlan) -> str:
-    return "every member of this network can read all rows" if plan.is_hosted else "all rows become public"
+    return "the host and the job's trainers get all rows" if plan.is_hosted else "all rows become public"
 
 
 def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:

@@ -82,15 +82,18 @@ def default_model(columns: Sequence[Column]) -> str:
     return TEXT_MODEL if with_role(columns, "label") else CHAT_MODEL
 
 
-def warn_of_sensitive_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener) -> None:
-    """Warn that a paid job publishes any recordings, and the unread columns by which it balances."""
+def warn_of_sensitive_columns(
+    ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener, *, is_hosted: bool
+) -> None:
+    """Warn that a paid job gives away any recordings, and the unread columns by which it balances."""
     columns = sharded.open_dataset(ipfs, dataset).declared_columns
+    seen = "known to its trainers" if is_hosted else "public"
     if any(column.kind == "audio" for column in columns):
-        report(Notice(f"warning: this job makes its recordings public: {audio.VOICE_WARNING}"))
+        report(Notice(f"warning: this job makes its recordings {seen}: {audio.VOICE_WARNING}"))
     unused = with_role(columns, "unused")
     for name in (column.name for column in unused if column.name in balance_by):
         text = (
-            f"warning: balancing by {name!r} makes every row's value in that column public, although the model does "
+            f"warning: balancing by {name!r} makes every row's value in that column {seen}, although the model does "
             "not read it; to keep it private, balance without it, or train with --local"
         )
         report(Notice(text))

@@ -1,0 +1,225 @@
+"""Who may get which blocks on a hosted network.
+
+A node serves a block to the host and to its own wallet's machines. Any other member gets it only if the chain gives a
+reason, so a copy, a test set or a file that the node fetched by mistake stays where it is:
+
+    a job's spec, program, certified steps, results and model                every member
+    a campaign's policy, prompts, models, reference and scores               every member
+    a job's samples, and the evidence of an accusation                       its sponsor, and whoever has had a seat
+    a campaign's scored submissions, and a reference that repeats some       its sponsor
+
+Anybody can write another person's CID on the chain, so naming a file must not be such a reason by itself. The validator
+therefore accepts a job only once its sponsor has proved that it has every block of the inputs, and scores a submission
+only once its payer has (`BlockExchange.require_possession`). A node believes what the validator has accepted or
+written, and what its own wallet has named.
+"""
+
+import asyncio
+import contextlib
+import logging
+import threading
+from collections.abc import Iterator
+from enum import Enum, auto
+from typing import NamedTuple
+
+from hydra_node.chain.bindings.base import JobEvent
+from hydra_node.chain.bindings.events import (
+    Accepted,
+    Accused,
+    Certified,
+    JobOpened,
+    ResultProposed,
+    Revealed,
+    RoundSettled,
+)
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state, opening
+from hydra_node.chain.enums import Kind
+from hydra_node.compute.spec import MAX_SPEC_BYTES, parse_published
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import PeerId
+from hydra_node.protocol import settlements
+from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.jobs.registration import enrollment_of
+
+_READ_SECONDS = 2.0  # for a document whose root is stored, but perhaps not the rest
+
+_log = logging.getLogger(__name__)
+
+
+class NotEntitledError(HydraError):
+    """A hosted network does not give a job's or a campaign's rows to this wallet."""
+
+
+def describe_readers(client: ChainClient) -> str:
+    """Return who can get a submission on the client's network, as a sentence for contributors and sponsors."""
+    if client.rpc.host_key is None:
+        return "Submissions are public."
+    return "Submissions reach only the host, the sponsor, and the members who train a model on them."
+
+
+def has_private_reference(client: ChainClient, policy: CampaignPolicy) -> bool:
+    """Return whether a campaign's reference repeats submissions, on a network that keeps those from other members."""
+    return client.rpc.host_key is not None and bool(policy.reference_lineage.origins)
+
+
+def row_readers(client: ChainClient, job_id: int) -> set[str]:
+    """Return the accounts, besides the host's, that may get the rows of a job or a campaign on a hosted network."""
+    return {opening(client.history, job_id).sponsor, *enrollment_of(client, job_id).seated_in}
+
+
+def may_read_rows(host: Host, client: ChainClient, job_id: int, peer: PeerId) -> bool:
+    """Return whether a connected peer, or the node itself, may get a job's rows. On a public chain, anybody may."""
+    admission = host.node.admission
+    if admission is None:
+        return True
+    member = admission.own_entry if peer == host.peer_id else admission.entry_of(peer)
+    return member is not None and (member.is_host or member.account in row_readers(client, job_id))
+
+
+async def require_reader(host: Host, client: ChainClient, job_id: int) -> None:
+    """Raise NotEntitledError if no peer would give this node the rows of a job or a campaign."""
+    if host.node.admission is None:
+        return
+    await host.node.admission.wait_until_known()
+    await asyncio.to_thread(client.history.refresh)
+    if not may_read_rows(host, client, job_id, host.peer_id):
+        opened = opening(client.history, job_id)
+        name = f"{'campaign' if opened.kind == Kind.CAMPAIGN else 'job'} {job_id}"
+        raise NotEntitledError(
+            f"the data of {name} reaches only the host, its sponsor and those who train on it",
+            remedy=f"ask its sponsor, {opened.sponsor}, or the host",
+        )
+
+
+class _Audience(Enum):
+    MEMBERS = auto()
+    READERS = auto()  # see `row_readers`
+
+
+class _Grant(NamedTuple):
+    """The reason to serve a `root` of the job `job`, with the blocks that it links to unless `is_shallow`."""
+
+    job: JobOpened
+    root: Cid
+    audience: _Audience
+    is_shallow: bool = False
+
+
+class BlockAccess:
+    """Tells which of a node's stored blocks the chain gives to whom. It is thread-safe, and fetches no document.
+
+    It goes by the client's last poll. A member that is refused because of an older view asks again.
+    """
+
+    def __init__(self, host: Host, client: ChainClient) -> None:
+        self._host = host
+        self._client = client
+        self._history = client.history
+        self._updating = threading.Lock()
+        self._understood: set[tuple[bytes, int]] = set()  # the block hash and the log index of events
+        self._unstored: set[_Grant] = set()
+        self._grants: dict[bytes, tuple[_Grant, ...]] = {}  # by the digest of a block
+
+    def allows(self, account: str, cid: Cid) -> bool:
+        """Return whether the member with this checksummed address may get a block. Blocking."""
+        if self._is_granted(account, cid):
+            return True
+        with self._updating:
+            self._read_events()
+            self._index_blocks()
+        return self._is_granted(account, cid)
+
+    def _is_granted(self, account: str, cid: Cid) -> bool:
+        for grant in self._grants.get(cid.digest, ()):
+            job_id = grant.job.job_id
+            # After an older backup is restored, another sponsor's job can have the same number.
+            is_current = self._history.latest(JobOpened, job_id=job_id) == grant.job
+            if is_current and (grant.audience is _Audience.MEMBERS or account in row_readers(self._client, job_id)):
+                return True
+        return False
+
+    def _read_events(self) -> None:
+        """Collect the grants of new events. An event whose document is not stored yet is read again the next time."""
+        for kind in (JobOpened, Certified, Accused, ResultProposed, RoundSettled):
+            for event in self._history.find(kind):
+                place = (event.block_hash, event.log_index)
+                if place in self._understood:
+                    continue
+                try:
+                    for grant in self._grants_of(event):
+                        self._unstored.add(grant)
+                except HydraError as error:
+                    _log.debug("job %d: not serving all of its files yet: %s", event.job_id, error)
+                else:
+                    self._understood.add(place)
+
+    def _index_blocks(self) -> None:
+        store = self._host.store
+        for grant in [each for each in self._unstored if store.has(each.root)]:
+            with contextlib.suppress(StorageError):  # some of its inner nodes have not arrived yet
+                for block in [grant.root] if grant.is_shallow else list(store.walk(grant.root)):
+                    self._grants[block.digest] = tuple({*self._grants.get(block.digest, ()), grant})
+                self._unstored.remove(grant)
+
+    def _grants_of(self, event: JobEvent) -> Iterator[_Grant]:
+        """Yield what an event gives to members. Raises HydraError if that cannot be told in full yet."""
+        job = opening(self._history, event.job_id)
+        match event:
+            case JobOpened():
+                if not job_state(self._history, job.job_id).started_at and not self._is_own(job.sponsor):
+                    raise HydraError("its sponsor has not proved that it has the inputs")
+                yield _Grant(job, self._stored(job.terms.spec_cid), _Audience.MEMBERS)
+                yield from self._inputs(job)
+            case Certified():
+                yield _Grant(job, Cid.parse(event.certificate.segment_cid), _Audience.MEMBERS)
+            case Accused():
+                # Nobody proves possession of evidence, so that of another member could be anybody's file.
+                if self._is_own(event.accuser) or self._history.find(Accepted, validator=event.accuser):
+                    yield _Grant(job, Cid.parse(event.cid), _Audience.READERS)
+            case ResultProposed() | RoundSettled():
+                yield _Grant(job, self._stored(event.result.evidence_cid), _Audience.MEMBERS, is_shallow=True)
+                yield from self._outputs(job, event)
+
+    def _inputs(self, job: JobOpened) -> Iterator[_Grant]:
+        ipfs = self._host.ipfs
+        if job.kind == Kind.TRAINING:
+            document = ipfs.cat(Cid.parse(job.terms.spec_cid), MAX_SPEC_BYTES, timeout=_READ_SECONDS)
+            spec = parse_published(document, job.terms.spec_hash)
+            yield _Grant(job, Cid.parse(spec.program), _Audience.MEMBERS)
+            # The manifest has no rows, and tells a volunteer whether the job fits its disk.
+            yield _Grant(job, Cid.parse(spec.dataset), _Audience.MEMBERS, is_shallow=True)
+            yield _Grant(job, Cid.parse(spec.dataset), _Audience.READERS)
+            return
+        policy = download_policy(ipfs, *policy_source(self._history, job.job_id), timeout=_READ_SECONDS)
+        is_private = has_private_reference(self._client, policy)
+        yield _Grant(job, Cid.parse(policy.reference), _Audience.READERS if is_private else _Audience.MEMBERS)
+        if policy.prompts:
+            yield _Grant(job, Cid.parse(policy.prompts.cid), _Audience.MEMBERS)
+        for model in policy.models.values():
+            yield from (_Grant(job, Cid.parse(file), _Audience.MEMBERS) for file in model.files.values())
+
+    def _outputs(self, job: JobOpened, event: ResultProposed | RoundSettled) -> Iterator[_Grant]:
+        ipfs = self._host.ipfs
+        if job.kind == Kind.TRAINING:
+            if model := settlements.read(ipfs, event, _READ_SECONDS).model:
+                yield _Grant(job, Cid.parse(model), _Audience.MEMBERS)
+        else:
+            scores = download_scores(ipfs, event.result.evidence_cid, _READ_SECONDS)
+            scored = {submission.id for submission in scores.submissions if not submission.fault}
+            for reveal in self._history.find(Revealed, job_id=job.job_id):
+                if reveal.submission_id in scored:
+                    yield _Grant(job, Cid.parse(reveal.cid), _Audience.READERS)
+
+    def _is_own(self, account: str) -> bool:
+        return self._client.sender is not None and account == self._client.address
+
+    def _stored(self, name: str) -> Cid:
+        """Return the CID of a document, or raise BlockNotFoundError if reading it would mean to search the network."""
+        cid = Cid.parse(name)
+        self._host.store.size(cid)
+        return cid
