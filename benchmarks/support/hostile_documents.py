@@ -35,7 +35,7 @@ from hydra_node.datasets import items, parquet
 from hydra_node.datasets.campaign_manifest import load_reference
 from hydra_node.datasets.columns import Column, to_node
 from hydra_node.errors import HydraError
-from hydra_node.gateway.data import examples
+from hydra_node.gateway.data import examples, uploads
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
@@ -356,6 +356,19 @@ async def _items(attack: _Attack) -> None:
     for columns, packed, values in _dense_payloads():
         read = attack.in_thread(load_reference, columns, attack.file(packed))
         await attack.send(read, size=max(len(packed), 32 * values))
+
+
+@_case("page: rows of an upload, each value counted as at least 32 bytes")
+async def _uploads(attack: _Attack) -> None:
+    for columns, cells in (
+        ([Column("x", "text", shape=(1,)), _LABEL], {"x": "", "y": _NAMES[-1]}),
+        ([Column(name, "number") for name in _NAMES[:100]], {}),
+    ):
+        policy = _policy(*columns, max_items=4096)
+        row = items.encode(columns, cells)
+        body = bytearray((uploads.HEADER.pack(0, len(row)) + row) * uploads.max_items(policy))
+        size = max(len(body), 32 * len(columns) * uploads.max_items(policy))
+        await attack.send(partial(asyncio.to_thread, uploads.parse, policy, body), size=size)
 
 
 def _dense_payloads() -> Iterator[tuple[tuple[Column, ...], bytes, int]]:

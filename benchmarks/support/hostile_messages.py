@@ -45,14 +45,12 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import channel, greeting, transport
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.hosted import HostAccess
-from hydra_node.datasets.readers import personal_data
 from hydra_node.devnet import jsonrpc
 from hydra_node.devnet.embedded.api import EthApi
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.producer import BlockProducer
 from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.errors import HydraError
-from hydra_node.gateway.data.uploads import MAX_TEXT_BYTES
 from hydra_node.gateway.server import Gateway
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget
@@ -446,14 +444,6 @@ async def http_requests(request: bytes, meter: Meter, _folder: Path) -> None:
         writer.close()
 
 
-async def uploaded_texts(meter: Meter, _folder: Path) -> None:
-    """Search an upload's texts for personal data, in a thread, as the page's server does."""
-    for unit in ("+1234567,", "111 111 1111,", "0001234 ", "1.1111 ", "a@b.", "1:", "\u0661"):
-        text = repeated(unit.encode(), MAX_TEXT_BYTES).decode()
-        async with meter.measure(MAX_TEXT_BYTES):
-            await asyncio.to_thread(next, personal_data.search(text), None)
-
-
 _POST = b"POST / HTTP/1.1\r\nHost: localhost\r\n"
 CASES: dict[str, Case] = {
     "flood: replayed TLS hellos": tls_hellos,
@@ -482,5 +472,4 @@ CASES: dict[str, Case] = {
     "page: one-byte chunks": partial(
         http_requests, _POST + b"Transfer-Encoding: chunked\r\n\r\n" + repeated(b"1\r\nx\r\n", MEGABYTE) + b"0\r\n\r\n"
     ),
-    "page: texts of an upload": uploaded_texts,
 }

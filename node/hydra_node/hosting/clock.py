@@ -15,6 +15,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from eth.abc import SignedTransactionAPI
+
 from hydra_node.chain.bindings.events import DrawRequested
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.devnet.embedded.evm import EvmChain
@@ -85,6 +87,7 @@ class PausingProducer(BlockProducer):
         self._published = resume_at
         self._now = float(self.chain_time())
         self._mined_at = 0.0
+        self._last_turn: dict[bytes, int] = {}  # the latest block with a transaction of each sender
 
     def now(self) -> float:
         return self._now
@@ -101,6 +104,14 @@ class PausingProducer(BlockProducer):
         self._now = max(self._now + seconds, self.chain.head.timestamp - 1)
         return round(seconds)
 
+    def _candidates(self) -> list[SignedTransactionAPI]:
+        """Return the executable transactions, with the senders that have waited longest for a turn in front.
+
+        A block has room for about a second of work. In the order of their arrival, a member's backlog of expensive
+        transactions would make the validator miss the deadline of its vote.
+        """
+        return sorted(super()._candidates(), key=lambda each: self._last_turn.get(each.sender, 0))
+
     def run(self) -> None:
         while not self._stopped.wait(TICK_SECONDS):
             with self._building:
@@ -116,6 +127,9 @@ class PausingProducer(BlockProducer):
             if self._now >= self.chain_time() or monotonic_time - self._mined_at >= 1:
                 self._mined_at = monotonic_time
                 self._build()
+                number = self.chain.head.block_number
+                for block in self.chain.used_blocks(number, number):
+                    self._last_turn |= {each.sender: number for each in block.transactions}
         elif int(self._now) > self.chain_time():
             now = int(self._now)
             self._saved_time.write(now)  # first, so that no member has seen a later time than a restart resumes from

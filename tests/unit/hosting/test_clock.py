@@ -15,6 +15,7 @@ from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import clock as chain_clock
 from hydra_node.chain.rpc.schema import time_at
+from hydra_node.devnet.embedded import producer as producer_module
 from hydra_node.devnet.embedded.api import EthApi, decode_transaction
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase
@@ -89,6 +90,16 @@ def test_transactions_are_mined_at_once_but_do_not_speed_up_the_clock(machine: M
         machine.send(MEMBER)
         machine.run([0.125])
     assert machine.seconds_passed in (10, 11)
+
+
+def test_a_backlog_of_one_member_delays_others_by_one_block(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(producer_module, "_BUILDING_SHARE", 0)  # as if each transaction took a whole block's time
+    for _ in range(10):
+        machine.send(MEMBER)
+    machine.send(TREASURY)
+    machine.run([1, 1])
+    chain = machine.producer.chain
+    assert chain.state(chain.head).get_nonce(to_canonical_address(TREASURY.address)) == 1
 
 
 def test_no_member_can_move_a_stopped_clock(machine: Machine) -> None:

@@ -163,6 +163,11 @@ def find(text: str) -> frozenset[PersonalData]:
     return frozenset(finding.kind for finding in search(text))
 
 
+def first_matches(cells: list[tuple[str, str]]) -> list[PersonalDataMatch | None]:
+    """Return the first occurrence in each cell, or None. A cell is its text and the name of its column."""
+    return [next(search(text, heading), None) for text, heading in cells]
+
+
 def search(text: str, heading: str = "") -> Iterator[PersonalDataMatch]:
     """Yield each occurrence in a text. `heading` is the name of its column, which may say what a bare number is."""
     for kind, value in _kinds_named_by(heading):

@@ -1,7 +1,7 @@
 """The JSON-RPC methods of the embedded chain. They run in several threads.
 
-Blocks, transactions, receipts and logs have only the fields that Hydra and wallets read. The latest block also has the
-field `chainTime`, which runs ahead of its timestamp while a hosted chain has no reason to mine.
+Blocks, transactions, receipts and logs have only the fields that Hydra and wallets read. While a hosted chain has no
+reason to mine, its latest block also has the field `chainTime`, which runs ahead of the block's timestamp.
 """
 
 import asyncio
@@ -312,7 +312,8 @@ class EthApi:
         block = self._chain.block(moment.block)
         if block is None:
             return None
-        return block_view(block, full=full) | {"chainTime": hex(max(moment.time, block.header.timestamp))}
+        is_outdated = moment.time > block.header.timestamp
+        return block_view(block, full=full) | ({"chainTime": hex(moment.time)} if is_outdated else {})
 
     def _block_by_hash(self, block_hash: Hash, full: bool = False) -> Json | None:
         block = self._chain.find_block(block_hash)

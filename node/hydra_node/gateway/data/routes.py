@@ -215,7 +215,7 @@ class DataApi:
         async with self._turn(request), self._received(request, uploads.max_bytes(policy)) as body, self._workers:
             rows = await asyncio.to_thread(uploads.parse, policy, body)
             if not query.keep_personal_data:
-                flagged = await asyncio.to_thread(uploads.find_personal_data, policy, rows)
+                flagged = await uploads.find_personal_data(policy, rows)
                 if flagged:
                     return web.json_response({"personal_data": flagged})
             found = await asyncio.to_thread(uploads.complete, policy, rows, prompts)

@@ -7,6 +7,7 @@ any) and the length of what follows, and then an item of the `asked_columns`. Th
 import struct
 from collections.abc import Sequence
 from enum import StrEnum, auto
+from functools import partial
 from typing import Any, NamedTuple
 
 from hydra_node.datasets import items
@@ -17,10 +18,12 @@ from hydra_node.gateway.data.budget import RelayRefusedError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.view import written_texts
+from hydra_node.system.sandbox.process import CallLimits, Sandbox, TimeBasis
 
 MAX_UPLOAD_BYTES = 16 * 2**20
 MAX_TEXT_BYTES = 256 * 1024
 """Limit on an upload's texts. Searching crafted ones for personal data takes up to 10 s a megabyte."""
+SEARCH_LIMITS = CallLimits(seconds=30, memory=2**30, clock=TimeBasis.CPU)
 MAX_SUGGESTIONS = 200
 HEADER = struct.Struct("<II")
 
@@ -103,8 +106,15 @@ def complete(policy: CampaignPolicy, rows: Sequence[UploadedRow], prompts: Promp
     return [items.encode(policy.columns, row.cells | prompts.row(row.prompt)) for row in rows]
 
 
-def find_personal_data(policy: CampaignPolicy, rows: Sequence[UploadedRow]) -> list[dict[str, Any]]:
-    """Return the index and the first finding, masked, of each row that has personal data. Raises RelayRefusedError."""
+async def find_personal_data(policy: CampaignPolicy, rows: Sequence[UploadedRow]) -> list[dict[str, Any]]:
+    """Return the index and the first finding, masked, of each row that has personal data.
+
+    The search runs in a sandbox. In a thread, its regular expressions would keep the interpreter from the event loop.
+
+    Raises:
+        RelayRefusedError: The texts are too long.
+        CouldNotCheckError: The sandbox has failed.
+    """
     columns = asked_columns(policy)
     texts = [
         (index, column.name, text)
@@ -114,8 +124,13 @@ def find_personal_data(policy: CampaignPolicy, rows: Sequence[UploadedRow]) -> l
     ]
     if sum(len(text.encode()) for _, _, text in texts) > MAX_TEXT_BYTES:
         raise RelayRefusedError("these texts are too long for one upload", remedy="submit fewer at a time")
+    if not texts:
+        return []
+    with Sandbox() as sandbox:  # its process is kept for the next upload
+        search = partial(personal_data.first_matches, [(text, heading) for _, heading, text in texts])
+        findings = await sandbox.call(search, SEARCH_LIMITS)
     flagged: dict[int, dict[str, Any]] = {}
-    for index, heading, text in texts:
-        if finding := next(personal_data.search(text, heading), None):
+    for (index, _, _), finding in zip(texts, findings, strict=True):
+        if finding:
             flagged.setdefault(index, {"index": index, "kind": finding.kind, "masked": f"***{finding.ending}"})
     return list(flagged.values())
