@@ -362,6 +362,7 @@ async def _items(attack: _Attack) -> None:
 async def _uploads(attack: _Attack) -> None:
     for columns, cells in (
         ([Column("x", "text", shape=(1,)), _LABEL], {"x": "", "y": _NAMES[-1]}),
+        ([_NUMBER, Column("group", "category", "unused", tuple(_NAMES), (9,))], {"group": "other"}),
         ([Column(name, "number") for name in _NAMES[:100]], {}),
     ):
         policy = _policy(*columns, max_items=4096)

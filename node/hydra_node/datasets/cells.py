@@ -47,9 +47,9 @@ def respell_group(column: Column, value: Any) -> Any:
 
     Keyboards and spreadsheets capitalize by themselves, which would split a group and cost a wanted one its bonus.
     """
-    if column.role != "unused" or column.kind != "category" or value is None or value in column.names:
+    if column.role != "unused" or column.kind != "category" or value is None or value in column.indices:
         return value
-    alike = [name for name in column.names if name.casefold() == value.casefold()]
+    alike = column.spellings.get(value.casefold(), [])
     return alike[0] if len(alike) == 1 else value
 
 

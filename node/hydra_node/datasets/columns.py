@@ -94,6 +94,14 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         """The index of each of the `names`. A search in 100,000 names for each row would take minutes."""
         return {name: index for index, name in enumerate(self.names)}
 
+    @cached_property
+    def spellings(self) -> dict[str, list[str]]:
+        """The `names` that differ only in case, by their case-folded form."""
+        grouped: dict[str, list[str]] = {}
+        for name in self.names:
+            grouped.setdefault(name.casefold(), []).append(name)
+        return grouped
+
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""
         if self.date:

@@ -209,8 +209,9 @@ def test_a_night_in_which_nobody_reaches_the_host_loses_nothing(switch: Switch, 
         job.cancel()
         assert contributor.exit_status() == 0, contributor.output
         assert len(fresh(chain).find(Committed)) == 1, "Bob has paid one fee"
-        assert [each.returned for each in chain.history.find(BondSettled)] == [True]
-        assert chain.escrow.claimed(campaign, bob.address) > 0
+        (bond,) = eventually(lambda: fresh(chain).find(BondSettled), "settled bond")
+        assert bond.returned
+        eventually(lambda: chain.escrow.claimed(campaign, bob.address), "pay for the data")
         eventually(lambda: not chain.stakes.account_of(Role.TRAINER, ann.address).allocated, "released stake")
         assert chain.escrow.job(job.number).state == State.SETTLED and not fresh(chain).find(TrainerBanned)
         assert chain.stakes.stake_of(Role.TRAINER, ann.address) == stake

@@ -86,7 +86,8 @@ def parse(policy: CampaignPolicy, body: bytearray) -> list[UploadedRow]:
     columns = asked_columns(policy)
     rows: list[UploadedRow] = []
     end = 0
-    while end + HEADER.size <= len(body) and len(rows) < max_items(policy):
+    most_rows = max_items(policy)
+    while end + HEADER.size <= len(body) and len(rows) < most_rows:
         prompt, length = HEADER.unpack_from(body, end)
         start = end + HEADER.size
         end = start + length
