@@ -103,7 +103,6 @@ class ReviewDesk:
             "submissions": [_submission(each) for each in review.submissions()],
             "items": [_item(each) for each in items],
             "page_size": PAGE_ITEMS,
-            "is_compared": self.ledger.comparisons(delivery) is not None,
             "unmoderated": len(unscreened(delivery, self.ledger, Screen.MODERATION)),
             "limits": LIMITS if delivery.has_texts else "only texts are checked for hate speech and threats",
         }
@@ -127,7 +126,6 @@ def _item(item: ReviewedItem) -> dict[str, Any]:
         "state": item.state,
         "reason": display.visible(item.reason),
         "flags": item.flags,
-        "contradiction": display.visible(item.contradiction),
         "is_sensitive": display.is_sensitive(item),
         "cells": list(display.cells(item.row or {})),
     }

@@ -10,7 +10,6 @@ from playwright.sync_api import Page, expect, sync_playwright
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
-from hydra_node.roles.sponsor.campaigns.review.comparison import Contradicted, SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemPosition, ReviewStore, Screen
 from hydra_node.roles.sponsor.campaigns.review.screening import unscreened
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
@@ -57,11 +56,6 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     deliveries = [deliver(each, *SUBMISSIONS, campaign=n, sponsor=sponsor) for n, each in enumerate(sources(folder), 1)]
     for delivery in deliveries:
         ledger.add_delivery(delivery)
-        ledger.add_comparisons(delivery, {})
-    wrong = SubmissionComparison(
-        25, dict.fromkeys(range(22), "similar items are labeled transfer"), Contradicted.REFERENCE
-    )
-    ledger.add_comparisons(deliveries[0], {1: SubmissionComparison(6, {}, None), 2: wrong})
     ledger.add_findings(1, Screen.MODERATION, dict.fromkeys(unscreened(deliveries[0], ledger, Screen.MODERATION), ()))
     ledger.add_findings(1, Screen.MODERATION, {ItemPosition(1, 1): ["hate speech"]})
     ledger.add_findings(1, Screen.PERSONAL_DATA, {ItemPosition(1, 5): ["e-mail address"]})
@@ -105,7 +99,7 @@ def test_decisions_outlast_the_page(page: Page) -> None:
     expect(flagged).to_contain_text("kept")
 
     page.get_by_role("link", name="All submissions").click()
-    page.locator("tr", has_text="contradicts the reference").get_by_role("button", name="Drop all").click()
+    page.locator("tr", has_text="No. 2").get_by_role("button", name="Drop all").click()
     page.get_by_role("button", name="Undo drop").wait_for()
     visit(page, "1")
     expect(page.locator("#review .value")).to_have_text(["6", "0", "1", "28", "5"])

@@ -1,4 +1,4 @@
-"""A sponsor finds an invited cheat in its review, and a contributor withdraws after the campaign has ended."""
+"""A contributor withdraws after the campaign has ended."""
 
 import asyncio
 from collections.abc import Iterator
@@ -26,21 +26,22 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
-def write_table(path: Path, count: int, *, flipped: bool = False) -> Path:
+def write_table(path: Path, count: int) -> Path:
     random = np.random.default_rng(count)
     rows = []
     for label in random.integers(2, size=count).tolist():
-        rows.append(dict(zip("abcd", random.normal(3 * label, size=4), strict=True), label=label ^ flipped))
+        rows.append(dict(zip("abcd", random.normal(3 * label, size=4), strict=True), label=label))
     return write_rows(path, rows)
 
 
-def use_and_withdraw(config: Config, flipped: Submission, folder: Path) -> None:
+def use_and_withdraw(config: Config, regretted: Submission, folder: Path) -> None:
     told: list[str] = []
     sponsor = Client(config, on_event=lambda event: told.append(str(event)))
     before = sponsor.campaign(1).wait()
-    (cheat,) = [each for each in sponsor.campaign(1).review().submissions() if each.contradicts]
-    assert cheat.number == flipped.number % 2**32
-    left = before.export(folder / "before") - cheat.kept
+    (reviewed,) = [
+        each for each in sponsor.campaign(1).review().submissions() if each.number == regretted.number % 2**32
+    ]
+    left = before.export(folder / "before") - reviewed.kept
     copy = sponsor.create_dataset(before)
     training = TrainingOptions(steps=2)
     paid = JobRequest(model="mlp", data="campaign:1", training=training, reward=500)
@@ -51,7 +52,7 @@ def use_and_withdraw(config: Config, flipped: Submission, folder: Path) -> None:
     policy = with_peers(sponsor.session, lambda ipfs: download_policy(ipfs, *source))
     assert policy.reference_lineage.license_name == LICENSE
 
-    flipped.cancel()
+    regretted.cancel()
     for number, data in enumerate([sponsor.dataset("campaign:1"), before, copy]):
         assert data.export(folder / f"after-{number}") == left
     assert sponsor.create_job(paid).number == job.number
@@ -62,7 +63,7 @@ def use_and_withdraw(config: Config, flipped: Submission, folder: Path) -> None:
     local = JobRequest(model="mlp", data=[before.cid, folder / "reference.jsonl"], training=training)
     told.clear()
     sponsor.train_locally(local, folder / "model")
-    assert any(f"left out {cheat.kept} items of 1 withdrawn submission" in line for line in told)
+    assert any(f"left out {reviewed.kept} items of 1 withdrawn submission" in line for line in told)
     assert any(f"{before.cid}: {left} row(s)" in line for line in told)
     sponsor.train_locally(replace(local, model=folder / "model", data=folder / "reference.jsonl"), folder / "continued")
     for name in ("before", "after-2", "model", "continued"):
@@ -81,7 +82,7 @@ async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypa
         )
 
     def submit(name: str, count: int) -> Submission:
-        file = write_table(world.folder / f"{name}.jsonl", count, flipped=name == "eve")
+        file = write_table(world.folder / f"{name}.jsonl", count)
         return Client(config_of(name)).campaign(1).submit(file, wait=True)
 
     monkeypatch.setattr(WalletNode, "hand_over", lambda *_: None)  # no background node may outlive the test
@@ -102,11 +103,11 @@ async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypa
             campaign = await asyncio.to_thread(Client(config_of("sponsor")).create_campaign, request)
             for name in ("ada", "eve"):
                 await asyncio.to_thread(campaign.invite, world.client(name).address, max_items=133)
-            _, flipped = await asyncio.gather(
+            _, regretted = await asyncio.gather(
                 asyncio.to_thread(submit, "ada", 40), asyncio.to_thread(submit, "eve", 41)
             )
             await asyncio.to_thread(campaign.wait)
         # The later job and campaign only need to be open, so nobody waits for a committee.
         validator.kill()
         monkeypatch.setattr("hydra_node.roles.sponsor.escrow.validator_stake", lambda _: 0)
-        await asyncio.to_thread(use_and_withdraw, config_of("sponsor"), flipped, world.folder)
+        await asyncio.to_thread(use_and_withdraw, config_of("sponsor"), regretted, world.folder)

@@ -50,7 +50,6 @@ def review(
     opened = client.campaign(number).review()
     if submission is None:
         _show_submissions(output, opened.submissions())
-        _warn_of_contradictions(output, number, opened.submissions())
         output.note("to see the items, add --submission N, or run: hydra-node dashboard")
     elif decides:
         decide = opened.drop if drop else opened.restore
@@ -62,13 +61,6 @@ def review(
         output.table("items", ("item", "state", "flags", "content"), rows, "no such items")
         if len(items) > PAGE_ITEMS:
             output.note(f"for more, pass --page {page + 1}")
-
-
-def _warn_of_contradictions(output: Output, campaign: int, submissions: list[ReviewedSubmission]) -> None:
-    for each in submissions:
-        if each.contradicts and not each.is_dropped:
-            command = f"hydra-node campaign review {campaign} --submission {each.number} --drop"
-            output.note(f"submission {each.number} contradicts {each.contradicts}; to leave it out, run: {command}")
 
 
 def _show_submissions(output: Output, submissions: list[ReviewedSubmission]) -> None:
@@ -93,8 +85,6 @@ def _show_submissions(output: Output, submissions: list[ReviewedSubmission]) -> 
 
 def _notes(submission: ReviewedSubmission) -> str:
     applies = {
-        f"contradicts {submission.contradicts}": submission.contradicts is not None,
-        submission.comparison: submission.comparison != "",
         "invited": submission.was_invited,
         f"{submission.unchecked:,} unchecked": submission.unchecked > 0,
         display.visible(submission.reasons): submission.reasons != "",
@@ -106,5 +96,5 @@ def _row(item: ReviewedItem, *, hides: bool) -> tuple[int, str, list[str], str]:
     content = "\n".join(f"{cell.name}: {cell.text}" for cell in display.cells(item.row or {}))
     if content and hides and display.is_sensitive(item):
         content = f"(hidden; pass --state {item.state})"
-    flags = [display.visible(flag) for flag in (*item.flags, item.reason, item.contradiction) if flag]
+    flags = [display.visible(flag) for flag in (*item.flags, item.reason) if flag]
     return item.index, item.state, flags, content

@@ -100,11 +100,9 @@ export class ReviewPage {
     return h("button", { id, type: "button", class: "plain", click: () => this.#queue(change) }, text);
   }
 
-  #warning({ unmoderated, is_compared: isCompared }) {
-    if (unmoderated === 0 && isCompared) return null;
+  #warning({ unmoderated }) {
+    if (unmoderated === 0) return null;
     const command = h("code", {}, `hydra-node campaign review ${this.#campaign}`);
-    if (unmoderated === 0)
-      return h("p", { class: "panel" }, "To see which submissions contradict others, run ", command);
     const text = `${count(unmoderated)} items have not been checked for hate speech. To see why, run `;
     return h("p", { class: "panel bad" }, text, command);
   }
@@ -136,7 +134,7 @@ export class ReviewPage {
         table("Submissions", columns, submissions.slice(this.#start, this.#start + pageSize)),
       ),
       this.#pager(submissions.length, pageSize),
-      nothing("Labels and answers are compared only where others gave similar items. Some always differ."),
+      nothing("Nobody has checked that the labels and answers of invited people are right."),
       nothing("Unchecked items were accepted although validators could not judge their class or language."),
       nothing(`Look at the data yourself: ${limits}.`),
     ];
@@ -146,10 +144,8 @@ export class ReviewPage {
     return h(
       "div",
       { class: "row" },
-      submission.contradicts && tag(`contradicts ${submission.contradicts}`, "bad"),
       submission.was_invited && tag("invited", "good"),
       submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
-      submission.comparison !== "" && tag(submission.comparison),
       submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
     );
   }
@@ -218,7 +214,6 @@ export class ReviewPage {
       { class: "panel", "data-state": item.state },
       h("div", { class: "row spread" }, labels, canChange && buttons),
       contents(item),
-      item.contradiction !== "" && nothing(item.contradiction),
     );
   }
 

@@ -16,7 +16,6 @@ from hydra_node.cli.main import app
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.roles.sponsor.campaigns.review import display
-from hydra_node.roles.sponsor.campaigns.review.comparison import Contradicted, SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
@@ -208,22 +207,21 @@ def test_numbers_and_lists_are_shown_as_they_were_sent() -> None:
     assert [cell.text for cell in display.cells(row)] == ["397317001", "O | PER", ""]
 
 
-def test_the_command_says_what_to_drop(tmp_path: Path, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_command_shows_the_columns_of_a_recording(
+    tmp_path: Path, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def run(options: str) -> str:
         return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).output
 
     delivery = deliver(write_recordings(tmp_path / "clips"), ".", ".")
-    ledger.add_comparisons(delivery, {2: SubmissionComparison(1, {0: "it differs"}, Contradicted.OTHERS)})
     monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
     campaign().review.return_value = Review(delivery, ledger)
-    assert "campaign review 1 --submission 2 --drop" in " ".join(run("").split())
     assert "dialect: coast" in run("--submission 1")
 
 
 def test_the_sponsor_is_reminded_of_doubtful_data_until_it_decides(tmp_path: Path, ledger: ReviewStore) -> None:
     delivery = texts(tmp_path)
     assert "1 item that validators could not check" in describe_doubts(delivery, ledger)
-    ledger.add_comparisons(delivery, {2: SubmissionComparison(2, {}, Contradicted.OTHERS)})
-    assert "1 submission that the review marks" in describe_doubts(delivery, ledger)
+    Review(delivery, ledger).restore(1)
     Review(delivery, ledger).restore(2)
     assert not describe_doubts(delivery, ledger)

@@ -10,7 +10,7 @@ from hydra_node.chain.rewards import RewardTree
 from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_entry, load_reference
 from hydra_node.errors import HydraError
-from hydra_node.events import Busy, Listener, Note, Notice, Topic
+from hydra_node.events import Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.access import require_reader
@@ -35,7 +35,6 @@ from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inp
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
-from hydra_node.system import extras
 from hydra_node.system.terminal import pluralize
 
 
@@ -79,20 +78,9 @@ def review(session: Session, number: int) -> Review:
     async def fetch(report: Listener) -> Review:
         async with WalletNode(session).guest(client) as host:
             delivery, ledger = await _receive(client, host, number, session.config, report)
-            if await asyncio.to_thread(ledger.comparisons, delivery) is None:
-                report(Busy("waiting for the comparison of the submissions"))
-                policy = await fetch_policy(client, host, number)
-                await asyncio.to_thread(_compare, host, policy, delivery, ledger)
         return Review(delivery, ledger)
 
     return session.run(fetch)
-
-
-def _compare(host: Host, policy: CampaignPolicy, delivery: Delivery, ledger: ReviewStore) -> None:
-    with extras.explained():
-        from hydra_node.roles.sponsor.campaigns.review import comparing  # imports scikit-learn
-
-        ledger.add_comparisons(delivery, comparing.compare_delivery(host.ipfs, policy, delivery))
 
 
 async def build_dataset(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:

@@ -2,8 +2,7 @@
 
 1. A `delivery` is what the campaign has bought, in the block store of the node that fetched it.
 2. `screening` flags personal data in it, and hate speech with the model of `moderation`.
-3. `comparing` turns its items into numbers, in which `contradictions` finds the submissions that disagree.
-4. In `submissions`, the sponsor browses it, and drops or restores items. `display` makes them safe to look at.
+3. In `submissions`, the sponsor browses it, and drops or restores items. `display` makes them safe to look at.
 
 Flags and decisions are kept in a `ledger`, which commands, the background node and the dashboard share.
 """

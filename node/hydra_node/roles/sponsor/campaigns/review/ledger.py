@@ -8,15 +8,12 @@ from enum import StrEnum, auto
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-import msgspec
-
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.database import open_database, transaction
 from hydra_node.errors import HydraError
 from hydra_node.roles.participant.withdrawals import (
     network_name,
 )
-from hydra_node.roles.sponsor.campaigns.review.comparison import SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.system.filesystem import private_directory
 
@@ -28,7 +25,6 @@ CREATE TABLE IF NOT EXISTS deliveries (campaign PRIMARY KEY, sponsor, folder, ma
 CREATE TABLE IF NOT EXISTS findings (
     campaign, screen, submission, item, flags, PRIMARY KEY (campaign, screen, submission, item)
 );
-CREATE TABLE IF NOT EXISTS comparisons (campaign PRIMARY KEY, manifest_cid, results);
 CREATE TABLE IF NOT EXISTS decisions (campaign, submission, item, decision, PRIMARY KEY (campaign, submission, item));
 """
 
@@ -95,18 +91,6 @@ class ReviewStore:
         query = "SELECT submission, item, flags FROM findings WHERE campaign = ? AND screen = ? AND flags != ''"
         rows = self._read(query, campaign, screen)
         return {ItemPosition(submission, item): tuple(flags.split(",")) for submission, item, flags in rows}
-
-    # Contradictions
-
-    def add_comparisons(self, delivery: Delivery, results: Mapping[int, SubmissionComparison]) -> None:
-        row = (delivery.campaign, delivery.manifest_cid, msgspec.json.encode(results))
-        self._write("REPLACE INTO comparisons VALUES (?, ?, ?)", [row])
-
-    def comparisons(self, delivery: Delivery) -> dict[int, SubmissionComparison] | None:
-        """Return each submission's comparison, or None if none was made since the last withdrawal."""
-        query = "SELECT results FROM comparisons WHERE campaign = ? AND manifest_cid = ?"
-        rows = self._read(query, delivery.campaign, delivery.manifest_cid)
-        return msgspec.json.decode(rows[0][0], type=dict[int, SubmissionComparison]) if rows else None
 
     # Decisions
 

@@ -14,7 +14,6 @@ from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.columns import Row
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.scores import ScoredSubmission, Standing
-from hydra_node.roles.sponsor.campaigns.review.comparison import Contradicted, SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import (
     WHOLE_SUBMISSION,
@@ -47,8 +46,6 @@ class ReviewedSubmission:
         number: The submission's place in the campaign, from 1.
         unchecked: How many of its items validators accepted without the means to judge them.
         reasons: Why validators rejected it or some of its items.
-        contradicts: "the reference" or "other submissions" if its labels or answers differ from those unusually often.
-        comparison: How many of its items were compared and differ, in words. Empty if there is nothing to compare.
         is_dropped: Whether the sponsor dropped it as a whole.
         was_invited: Whether its contributor was invited to this campaign.
     """
@@ -63,8 +60,6 @@ class ReviewedSubmission:
     rejected: int
     unchecked: int
     reasons: str
-    contradicts: Contradicted | None
-    comparison: str
     is_dropped: bool
     was_invited: bool
 
@@ -78,7 +73,6 @@ class ReviewedItem:
         state: "kept", "flagged", "withheld", "dropped" or "rejected". Kept and flagged items are in the dataset.
         reason: Why validators rejected it, or "unchecked" if they accepted it without the means to judge it.
         flags: What the advisory checks found, such as "hate speech". They do not read rejected items.
-        contradiction: What speaks against its label or answer, if anything.
         row: The cells by column, with a photo as PNG bytes and a recording as 16 kHz int16 samples. A stranger wrote
             them, so print them with `repr`.
             None for a rejected item that is malformed, or whose whole submission was rejected.
@@ -88,7 +82,6 @@ class ReviewedItem:
     state: ItemState
     reason: str
     flags: tuple[str, ...]
-    contradiction: str
     row: Row | None
 
 
@@ -144,10 +137,7 @@ class Review:
     def submissions(self) -> list[ReviewedSubmission]:
         """Return the submissions, except those that their contributors have withdrawn."""
         verdicts = _read_verdicts(self._delivery, self._ledger)
-        comparisons = self._ledger.comparisons(self._delivery) or {}
-        return [
-            self._summarize(scored, verdicts, comparisons.get(number)) for number, scored in self._all_scored().items()
-        ]
+        return [self._summarize(scored, verdicts) for scored in self._all_scored().values()]
 
     def items(
         self, submission: int, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
@@ -163,14 +153,12 @@ class Review:
         matching = [index for index, each in enumerate(states) if state in (None, each)]
         contents = self._delivery.read(submission)
         reasons = self._reasons(scored)
-        comparison = (self._ledger.comparisons(self._delivery) or {}).get(submission)
         return [
             ReviewedItem(
                 index=index,
                 state=states[index],
                 reason=reasons.get(index, ""),
                 flags=verdicts.flags(ItemPosition(submission, index)),
-                contradiction=comparison.notes.get(index, "") if comparison else "",
                 row=self._delivery.decode(contents[index]) if index in contents else None,
             )
             for index in matching[start : start + count]
@@ -221,9 +209,7 @@ class Review:
         names = dict(enumerate(self._delivery.scores.reasons))
         return {index: names.get(code, "").replace("-", " ") for index, code in enumerate(scored.reasons)}
 
-    def _summarize(
-        self, scored: ScoredSubmission, verdicts: _Verdicts, comparison: SubmissionComparison | None
-    ) -> ReviewedSubmission:
+    def _summarize(self, scored: ScoredSubmission, verdicts: _Verdicts) -> ReviewedSubmission:
         submission = submission_number(scored.id)
         counts = Counter(verdicts.states(scored))
         return ReviewedSubmission(
@@ -237,8 +223,6 @@ class Review:
             rejected=counts[ItemState.REJECTED],
             unchecked=len(scored.unchecked),
             reasons=self._delivery.scores.explain(scored),
-            contradicts=comparison.contradicts if comparison else None,
-            comparison=comparison.describe() if comparison else "",
             is_dropped=verdicts.is_dropped(submission),
             was_invited=scored.standing is not Standing.STRANGER,
         )
@@ -273,13 +257,9 @@ def apply_review(delivery: Delivery, ledger: ReviewStore) -> tuple[Manifest, Cou
 def describe_doubts(delivery: Delivery, ledger: ReviewStore) -> str:
     """Return why the sponsor should review the submissions about which it has decided nothing, or ""."""
     decided = {place.submission for place in ledger.decisions(delivery.campaign)}
-    undecided = {number: entry for number, entry in delivery.entries.items() if number not in decided}
-    comparisons = ledger.comparisons(delivery)
-    if comparisons is None:
-        unchecked = sum(len(delivery.scores.of(entry.submission).unchecked) for entry in undecided.values())
-        return f"kept {pluralize(unchecked, 'item')} that validators could not check" if unchecked else ""
-    marked = [number for number, each in comparisons.items() if each.contradicts and number in undecided]
-    return f"kept {pluralize(len(marked), 'submission')} that the review marks as contradicting" if marked else ""
+    undecided = [entry for number, entry in delivery.entries.items() if number not in decided]
+    unchecked = sum(len(delivery.scores.of(entry.submission).unchecked) for entry in undecided)
+    return f"kept {pluralize(unchecked, 'item')} that validators could not check" if unchecked else ""
 
 
 def _read_verdicts(delivery: Delivery, ledger: ReviewStore) -> _Verdicts:
