@@ -197,10 +197,6 @@ class Volunteer:
         """Return the saved limits, with a volunteer's defaults for the rest."""
         return LimitSource(self._home, defaults=Limits.for_volunteer()).read()
 
-    def saved_limits(self) -> dict[str, str]:
-        """Return the limits that the configuration file sets, as its texts, even if they are invalid."""
-        return {name: text for name, text in config.saved(self._home).items() if name in options_of(Limits)}
-
     def set_limits(self, **changes: object) -> None:
         """Save limits, which running trainers adopt within seconds. If one is invalid, none is saved.
 

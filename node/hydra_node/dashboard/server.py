@@ -18,7 +18,6 @@ from aiohttp.typedefs import Handler
 from hydra_node.client.volunteer import Volunteer
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.exports import Exporter
-from hydra_node.dashboard.limits_form import LimitsForm
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.view import Watcher
 from hydra_node.web.server import WebServer
@@ -60,7 +59,6 @@ class Dashboard(WebServer):
             web.get(f"{job}/model.zip", self._download),
             web.get("/machine", self._page),
             web.post("/machine/{action:pause|snooze|resume}", self._control),
-            *LimitsForm(volunteer).routes(),
             *reviews.routes(),
         ]
         super().__init__(_STATIC, _HEADERS, routes, self._require_session)

@@ -136,34 +136,6 @@ def test_pause_this_machine_from_its_page(scene: Scene) -> None:
     page.get_by_role("heading", name="Stopped").wait_for()
 
 
-def test_change_the_limits_from_the_page(scene: Scene) -> None:
-    world = scene.world
-    network = {"rpc": world.chain.rpc_url, "deployment": world.folder / "deployment.json"}
-    client = Client(Config(home=world.folder / "visitor", **network), password=PASSWORD)
-    client.volunteer.set_limits(threads=1, on_battery=True)
-    page = scene.open()
-    page.get_by_role("link", name="This machine").click()
-    with client.train(follow=True):
-        page.get_by_text("Change the limits").click()
-        expect(page.get_by_label("Threads")).to_have_value("1")
-        page.get_by_label("Threads").fill("")
-        page.get_by_label("CPU limit").fill("50")
-        page.get_by_role("button", name="Save limits").click()
-        page.get_by_text("Nothing was saved: invalid cpu_limit").wait_for()
-        assert client.volunteer.saved_limits() == {"threads": "1", "on_battery": "True"}
-
-        client.volunteer.set_limits(upload_limit=3)  # after the form was opened
-        page.get_by_label("CPU limit").fill("0.5")
-        page.get_by_role("button", name="Save limits").click()
-        page.get_by_text("50% of the time").wait_for()  # as the running trainer reports
-        assert client.volunteer.saved_limits() == {"cpu_limit": "0.5", "on_battery": "True", "upload_limit": "3"}
-        page.evaluate(AXE.read_text(encoding="utf-8"))
-        for width in (360, 1200):
-            page.set_viewport_size({"width": width, "height": 800})
-            page.screenshot(path=SCREENSHOTS / f"limits-{width}.png", full_page=True)
-            assert accessibility_issues(page) == []
-
-
 def test_keyboard_navigation(scene: Scene) -> None:
     page = scene.open()
     page.locator("#campaigns a").first.wait_for()

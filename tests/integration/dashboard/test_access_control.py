@@ -13,9 +13,9 @@ from unittest.mock import MagicMock
 import pytest
 
 from hydra_node import Client, Config
+from hydra_node.daemon import pause
 from hydra_node.dashboard import server
 from hydra_node.errors import HydraError
-from hydra_node.session import config
 
 SECRET = "the secret of a test"
 LOGIN = f"/login?secret={SECRET.replace(' ', '%20')}"
@@ -102,24 +102,22 @@ async def test_cross_origin_request_is_rejected(fetch: Fetch, origin: str) -> No
     assert "Access-Control-Allow-Origin" not in headers
 
 
-async def test_only_limits_can_be_changed_and_only_from_the_page(tmp_path: Path) -> None:
+async def test_the_machine_can_be_paused_only_from_the_page(tmp_path: Path) -> None:
     volunteer = Client(Config(home=tmp_path)).volunteer
     async with server.Dashboard(MagicMock(), MagicMock(), volunteer, MagicMock(), SECRET).running(
         "127.0.0.1", 0
     ) as port:
 
-        async def post(headers: dict[str, str], body: str = '{"threads": "2"}') -> int:
-            return (await asyncio.to_thread(raw, port, "POST", "/machine/limits", headers, body))[0]
+        async def post(headers: dict[str, str]) -> int:
+            return (await asyncio.to_thread(raw, port, "POST", "/machine/pause", headers))[0]
 
         cookie = await session(lambda method, path: asyncio.to_thread(raw, port, method, path, {}))
         origin = {"Origin": f"http://127.0.0.1:{port}"}
         assert await post(origin) == 401
         assert await post(cookie) == await post(cookie | {"Origin": "http://evil.example"}) == 403
-        for body in ('{"rpc": "http://evil.example"}', '{"self": ""}', '{"threads": "2", "hours": "x"}', "[]", "{"):
-            assert await post(cookie | origin, body) == 400
-        assert config.saved(tmp_path) == {}
+        assert not pause.current(tmp_path)
         assert await post(cookie | origin) == 200
-        assert config.saved(tmp_path) == {"threads": "2"}
+        assert pause.current(tmp_path)
 
 
 async def test_neither_a_missing_origin_nor_a_public_prefix_opens_a_private_path() -> None:

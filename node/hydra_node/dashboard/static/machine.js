@@ -2,10 +2,9 @@
 
 import { facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
 import { amount, count, phase, size, when } from "./format.js";
-import "./limits.js";
 
 const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
-const advice = (text, command) => nothing([text, " ", h("code", {}, `hydra-node volunteer ${command}`)]);
+const advice = (text, command) => nothing([text, " ", h("code", {}, `hydra-node ${command}`)]);
 
 function button(id, label, action) {
   const click = () => post(`/machine/${action}`).catch((error) => alert(`${label} failed: ${error.message}`));
@@ -18,7 +17,9 @@ function controls({ paused, trainers }) {
   const buttons = paused
     ? [button("toggle-pause", "Resume", "resume")]
     : [button("toggle-pause", "Pause", "pause"), button("snooze", "Pause for an hour", "snooze")];
-  return isRunning ? h("p", { class: "buttons" }, buttons) : advice("To earn with its spare time, run", "start");
+  return isRunning
+    ? h("p", { class: "buttons" }, buttons)
+    : advice("To earn with its spare time, run", "volunteer start");
 }
 
 function state(trainer) {
@@ -52,7 +53,7 @@ function details({ limits, disk_limit: diskLimit, messages }) {
   return h(
     "div",
     { class: "columns" },
-    panel("Limits", facts(...pairs, ["Disk", size(diskLimit * 1e9)])),
+    panel("Limits", facts(...pairs, ["Disk", size(diskLimit * 1e9)]), advice("To change them, run", "config set")),
     panel("Latest messages", facts(...lines)),
   );
 }
