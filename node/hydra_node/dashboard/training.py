@@ -5,6 +5,7 @@ Pages count steps as users do. With local steps, each step on chain stands for `
 
 import math
 from collections import Counter
+from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -14,16 +15,16 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model, job_title, parse_published
-from hydra_node.dashboard.timeline import SegmentSummary, sample_segments, timeline
 from hydra_node.dashboard.view import ChainView
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.curves import SCALE, extend
-from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.curves import SCALE, StepMetrics, extend
+from hydra_node.protocol.jobs.head import Certification, Head, head_of
 from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.registration import enrollment
+from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.roles.sponsor.jobs.evaluate import wording
 from hydra_node.roles.sponsor.jobs.evaluate.results import MIN_ROWS, Outcome
@@ -48,7 +49,7 @@ def row(view: ChainView, number: int) -> dict[str, Any]:
     unsettled = [each for each in head.certifications if each.first_step >= final.steps]
     if not loaded.value and not loaded.error:
         unsettled = []  # until the result has arrived, it is unknown which segments are needed
-    sampled = sample_segments(view, unsettled, ROW_SEGMENTS)
+    sampled = _sample_metrics(view, unsettled, ROW_SEGMENTS)
     curve = view.curve_of(number)
     curves = _curves(curve, final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
     thinned = {name: _thinned(points) for name, points in curves.items()}
@@ -67,14 +68,12 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
         proposed = view.history.find(events.ResultProposed, job_id=number)[-1].result
         audited = _document(view, number, proposed).value or final
     head = head_of(view.history, number)
-    sampled = sample_segments(view, head.certifications, PAGE_SEGMENTS)
+    sampled = _sample_metrics(view, head.certifications, PAGE_SEGMENTS)
     curve = view.curve_of(number)
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
     return {
         **_headline(view, number, spec, head),
         "curves": _curves(curve, final, sampled, terms.steps, inner_steps),
-        "timeline": timeline(view, number, sampled, inner_steps),
-        "segments": {"read": len(sampled), "certified": len(head.certifications)},
         "audits": {
             "final": audited is final,
             "error": loaded.error,
@@ -165,11 +164,25 @@ def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dic
     return progress | {"end_at": end_at, "stalled_at": stalled_at}
 
 
+def _sample_metrics(view: ChainView, certifications: Sequence[Certification], limit: int) -> list[StepMetrics]:
+    """Start fetching the last segment and up to `limit` others, spread evenly. Return the metrics that have arrived."""
+    stride = 1
+    while len(certifications) > stride * limit:
+        stride *= 2  # which keeps half of the cached choice
+    chosen = [*certifications[:-1:stride], *certifications[-1:]]
+    loaded = [view.load(_read_metrics, certification) for certification in chosen]
+    return [metrics for each in loaded for metrics in each.value or ()]
+
+
+def _read_metrics(ipfs: IpfsClient, certification: Certification) -> list[StepMetrics]:
+    return [step.metrics() for step in fetch_segment(ipfs, certification, FETCH_TIMEOUT)]
+
+
 def _curves(
-    curve: ValidationCurve, final: SettlementDocument, sampled: list[SegmentSummary], steps: int, inner_steps: int
+    curve: ValidationCurve, final: SettlementDocument, sampled: list[StepMetrics], steps: int, inner_steps: int
 ) -> dict[str, list[tuple[int, float]]]:
     """Return the training loss and the held-out metrics, as pairs of a step and a value."""
-    later = [each for segment in sampled for each in segment.metrics if each.step >= final.steps]
+    later = [each for each in sampled if each.step >= final.steps]
     curves = {"loss": [(point.step * inner_steps, point.value / SCALE) for point in extend(final.losses, later, steps)]}
     measured = {point.step: curve.metrics_at(point) for point in curve.points}
     for name in ("loss", "accuracy", "rmse"):

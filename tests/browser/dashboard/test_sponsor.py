@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import zipfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
@@ -111,13 +110,10 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     for text in ("100 of 100 steps", "138 HYDRA"):  # 128 of pay and 10 of fees
         expect(page.locator("#job-summary")).to_contain_text(text)
     expect(page.locator("#job-audits")).to_contain_text("No offense found")
-    expect(page.locator("#job-shares")).to_contain_text("signatures checked. Validators are paid to replay a secret 10")
-    expect(page.locator("#job-shares .flag").last).to_have_attribute(
-        "title", re.compile("Step 100"), timeout=TIMEOUT_MS
-    )
+    expect(page.locator("#job-audits")).to_contain_text("signatures checked. Validators are paid to replay a secret 10")
     for account in (trainers.A, trainers.B):
-        expect(page.locator("#job-shares")).to_contain_text(trainers.wallet(account).address[:6])
-    expect(page.locator("#job-shares canvas" if width > 360 else "#job-curves canvas").first).to_be_in_viewport(ratio=1)
+        expect(page.locator("#job-audits")).to_contain_text(trainers.wallet(account).address[:6])
+    expect(page.locator("#job-curves canvas").first).to_be_in_viewport(ratio=1)
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
     if width > 360:  # the archive is then ready for the phone
         page.get_by_role("button", name="Evaluate and prepare").click()

@@ -11,20 +11,13 @@ import pytest
 
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.chain.bindings.base import ContractEvent
-from hydra_node.chain.bindings.events import (
-    Accused,
-    BondForfeited,
-    Certified,
-    JobUpdated,
-    Restarted,
-)
+from hydra_node.chain.bindings.events import Certified, JobUpdated, Restarted
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rewards import NO_ROOT
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.dashboard import pages
-from hydra_node.dashboard.timeline import SegmentSummary
 from hydra_node.dashboard.training import _read_spec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
@@ -68,22 +61,6 @@ def test_time_left_follows_from_the_certificates(now: int, end_at: int | None, s
     assert progress == {"steps": 1000, "certified": 200, "end_at": end_at, "stalled_at": stalled_at}
 
 
-def test_restarts_and_accusations_are_listed() -> None:
-    later = [
-        certified(100, 200),
-        *(make_event(Accused, job_id=1, number=number, accuser=BOB, block=210) for number in range(2)),
-        make_event(Restarted, job_id=1, number=2, step=100, launch=Launch([BOB], [ADA], 0), block=220),
-        make_event(BondForfeited, job_id=1, number=1, accuser=BOB, amount=25, block=230),
-    ]
-    page = training_page(later, 300)
-    assert [(mark["step"], mark["text"]) for mark in page["timeline"]["marks"]] == [
-        (100, "An accusation by 0xbbbb…bbbb awaits a final round"),
-        (100, "An accusation by 0xbbbb…bbbb was dismissed, and its bond burned"),
-        (100, "Validators restarted the training and expelled ada"),
-    ]
-    assert [mark["kind"] for mark in page["timeline"]["marks"]] == ["accused", "judged", "launch"]
-
-
 def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
     spec = TrainingSpec.make(
         dataset="d",
@@ -100,7 +77,7 @@ def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
     )
     points = (CurvePoint(0, "a", 0.75, rmse=9), CurvePoint(10, "b", 0.25, rmse=5), CurvePoint(20, "c", None))
     curve = ValidationCurve(points, 50, baseline=Preview(PreviewMetric.RMSE, 9, 6, "boosting", 450, 50))
-    segment = SegmentSummary(4, [StepMetrics(3, 500_000)], [])
+    segment = [StepMetrics(3, 500_000)]
     seen = snapshot(
         certified(4, 200),
         curve_of=lambda _: curve,
@@ -147,9 +124,7 @@ def test_a_long_job_causes_few_fetches() -> None:
 
     def load(_read: object, certification: Certification) -> Loaded:
         fetched.append(certification)
-        return Loaded(
-            SegmentSummary(certification.certificate.step, [StepMetrics(certification.first_step, 500_000)], [])
-        )
+        return Loaded([StepMetrics(certification.first_step, 500_000)])
 
     curves = training_page([certified(step, 200 + step) for step in range(1, 901)], 2000, load)["curves"]
     assert len(fetched) <= 33 and curves["loss"][-1] == (900, 0.5)

@@ -3,7 +3,7 @@
 import { at, facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
 import { account, amount, count, named, percent, phase, short, size } from "./format.js";
 import { outcome } from "./outcome.js";
-import { curves, shares, tiles } from "./training.js";
+import { curves, tiles } from "./training.js";
 
 /** Redraw a part of the page only if its data has changed, so that plots and selections survive updates. */
 function part(name, data, render) {
@@ -31,10 +31,9 @@ export function job(page) {
   if (page.kind === "training") {
     part("outcome", page.outcome, () => page.outcome && outcome(page.outcome));
     part("curves", page.curves, () => curves(page));
-    part("shares", [page.timeline, page.segments, page.configuration], () => shares(page));
     const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
     part("model", [hasCheckpoint, page.model, page.export], () => hasCheckpoint && model(page));
-    part("audits", page.audits, () => audits(page.audits));
+    part("audits", [page.audits, page.configuration], () => audits(page.audits, page.configuration.spec));
     part("configuration", page.configuration, () => configuration(page.configuration));
   } else {
     part("model", page.groups, () => page.groups.length > 1 && groups(page.groups));
@@ -124,7 +123,14 @@ function model({ number, model: cid, export: latest }) {
   );
 }
 
-function audits({ final, error, false_steps: falseSteps, trainers, settled }) {
+/** Say what a certificate shows. Validators draw steps in secret, so nobody else knows which ones they have replayed. */
+function certification(auditRate) {
+  if (auditRate === 0) return "Certified: signatures checked, nothing replayed.";
+  if (auditRate === 1) return "Certified: validators replay every step before they sign.";
+  return `Certified: signatures checked. Validators are paid to replay a secret ${percent(auditRate)} of the steps.`;
+}
+
+function audits({ final, error, false_steps: falseSteps, trainers, settled }, spec) {
   const line = (text, kind) => h("div", { class: kind }, text);
   const conduct = (who) => {
     if (who.offense) return line(`It ${who.offense}`, "bad");
@@ -146,6 +152,7 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled }) {
     error && nothing(`The latest result is unavailable: ${error}`),
     falseSteps.length > 0 && h("p", { class: "bad" }, warning),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
+    spec && nothing(certification(spec.audit_rate)),
     nothing(`Pay is settled for ${count(settled)} steps.`),
   );
 }

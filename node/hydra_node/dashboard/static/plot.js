@@ -1,7 +1,7 @@
 // Plots over a job's steps, drawn by uPlot.
 
 import { h, table } from "./dom.js";
-import { count, percent, short } from "./format.js";
+import { count, short } from "./format.js";
 import bundled from "./vendor/uplot.js";
 
 // The minified bundle has lost the types that its package declares.
@@ -115,39 +115,4 @@ export function linePlot({ id, title, lines: all, steps, format }) {
     chart,
     h("details", { id }, h("summary", {}, "Table"), values),
   );
-}
-
-/**
- * Stack `bands`, which have a share for each column between two `edges`.
- * Each flag's `element` stands above its `step`.
- */
-export function sharePlot({ edges, bands, steps, flags }) {
-  const shareAt = (band, column) => band.shares[column] ?? band.shares.at(-1);
-  // Each band is filled down to zero, and the later ones are painted over it.
-  const tops = bands.map((_, first) =>
-    edges.map((_, column) => bands.slice(first).reduce((sum, band) => sum + shareAt(band, column), 0)),
-  );
-  const series = bands.map((band, index) => ({
-    label: band.name,
-    fill: color(`--band-${index + 1}`),
-    stroke: color("--panel"),
-    paths: uPlot.paths.stepped({ align: 1 }),
-    points: { show: false },
-    value: (_, __, ___, column) => percent(shareAt(band, column)),
-  }));
-  const placeFlags = (chart) => {
-    for (const { step, element } of flags) {
-      element.style.left = `${(100 * step) / steps}%`;
-      chart.over.append(element);
-    }
-  };
-  const label = `Latest shares: ${bands.map((band) => `${band.name} ${percent(band.shares.at(-1))}`).join(", ")}`;
-  return plot(label, [edges, ...tops], {
-    height: 150,
-    padding: [26, 24, 0, 0],
-    axes: axes(percent),
-    scales: { x: stepScale(steps), y: { range: [0, 1] } },
-    series: [stepSeries(edges.at(-1)), ...series],
-    hooks: { ready: [placeFlags] },
-  });
 }

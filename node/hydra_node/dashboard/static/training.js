@@ -1,11 +1,8 @@
-// The first screen of a training job: its key figures, its curves and its trainers' shares.
+// The first screen of a training job: its key figures and its curves.
 
 import { h, nothing, panel, tile } from "./dom.js";
 import { amount, count, percent, short, until, when } from "./format.js";
-import { linePlot, sharePlot } from "./plot.js";
-
-// By the kinds of the events in `hydra_node.events`.
-const SYMBOLS = { progress: "•", left: "↓", launch: "↻", accused: "!", judged: "!" };
+import { linePlot } from "./plot.js";
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 
@@ -86,41 +83,4 @@ export function curves({ curves: all, validation, progress: { steps } }) {
   ].filter(Boolean);
   if (!figures.length) return panel("Loss", nothing("Curves appear once validators have certified the first steps."));
   return h("div", { class: "columns" }, figures);
-}
-
-const symbol = (kind) => h("span", { class: `symbol ${kind}`, "aria-hidden": "true" }, SYMBOLS[kind]);
-
-/** Create one flag for each step at which something happened. */
-function flags(marks) {
-  return [...new Set(marks.map((mark) => mark.step))].map((step) => {
-    const here = marks.filter((mark) => mark.step === step);
-    const incidents = [...new Set(here.map((mark) => mark.kind))].filter((kind) => kind !== "progress");
-    const title = [`Step ${count(step)}`, ...here.map((mark) => mark.text)].join("\n");
-    if (!incidents.length) return { step, element: h("div", { class: "flag", title }, symbol("progress")) };
-    return { step, element: h("div", { class: "flag incident", title }, incidents.map(symbol)) };
-  });
-}
-
-/** Say what a certificate shows. Validators draw steps in secret, so nobody else knows which ones they have replayed. */
-function certification(auditRate) {
-  if (auditRate === undefined) return "Certified by validators";
-  if (auditRate === 0) return "Certified: signatures checked, nothing replayed";
-  if (auditRate === 1) return "Certified: validators replay every step before they sign";
-  return `Certified: signatures checked. Validators are paid to replay a secret ${percent(auditRate)} of the steps`;
-}
-
-export function shares({ timeline: { edges, bands, marks }, segments, configuration, progress: { steps } }) {
-  if (!segments.certified) return null;
-  const incidents = marks.filter((mark) => mark.kind !== "progress");
-  const key = [
-    h("li", {}, symbol("progress"), certification(configuration.spec?.audit_rate)),
-    incidents.map((mark) => h("li", {}, symbol(mark.kind), `Step ${count(mark.step)}: ${mark.text}`)),
-  ];
-  return panel(
-    "Each trainer's share of the work",
-    bands.length > 0 && sharePlot({ edges, bands, steps, flags: flags(marks) }),
-    h("ul", { class: "marks" }, key),
-    segments.read < segments.certified &&
-      nothing(`Drawn from ${count(segments.read)} of the job's ${count(segments.certified)} segments.`),
-  );
 }
