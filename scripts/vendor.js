@@ -23,7 +23,7 @@ const GATEWAY = {
   "idb-keyval.js": 'export { createStore, delMany, get, keys, set, update } from "idb-keyval";',
   "viem.js": `
     export {
-      concat, createClient, custom, formatEther, getAddress, hexToBytes, isAddress, keccak256, maxUint256,
+      createClient, custom, formatEther, getAddress, hexToBytes, isAddress,
       sha256, verifyMessage,
     } from "viem";
     export { generatePrivateKey, privateKeyToAccount } from "viem/accounts";

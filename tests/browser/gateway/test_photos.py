@@ -227,17 +227,19 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
         phones = [new_phone(browser), new_phone(browser, color_scheme="dark"), new_phone(browser)]
         phones[2].expose_function("askTheTest", extension.answer)
         phones[2].add_init_script(ANNOUNCE)
-        fresh, forwarded, connected = pages = [open_page(phone, gateway.url) for phone in phones]
+        fresh, computing, connected = pages = [open_page(phone, gateway.url) for phone in phones]
         assert not fresh.evaluate("isSecureContext")
         for page in pages:
             page.get_by_text("Where your pay goes").tap()
         connected.get_by_role("button", name="Connect Test wallet").tap()
         expect(connected.locator("#paid-to")).to_have_text(extension.wallet.address)
         submit_texts(connected, lines[:20])
-        forwarded.get_by_label("Payout address").fill(payout)
-        forwarded.get_by_role("button", name="Save the address").tap()
-        submit_texts(forwarded, [*lines[20:39], lines[20]])
-        accounts = [fresh.locator("#paid-to").inner_text(), payout, extension.wallet.address]
+        computing.get_by_label("Payout address").fill(payout)
+        computing.get_by_role("button", name="Save the address").tap()
+        expect(computing.locator("#computing-paid-to")).to_have_text(payout)
+        submit_texts(computing, [*lines[20:39], lines[20]])
+        accounts = [page.locator("#paid-to").inner_text() for page in pages]
+        assert payout not in accounts
         submit_photos(fresh, photos)
         gateway.kill()
         for page in pages:

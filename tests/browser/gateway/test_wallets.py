@@ -76,7 +76,7 @@ def connected(
     client = MagicMock(address=ADDRESS, currency=HYDRA_TOKEN)
     client.deployment.chain_id = CHAIN_ID
     client.submissions.address = ADDRESS
-    api = DataApi(MagicMock(client=client, permit_domain=None, open_campaigns=dict), public_rpc)
+    api = DataApi(MagicMock(client=client, open_campaigns=dict), public_rpc)
     with (
         contextlib.closing(Background()) as background,
         background.entered(Gateway(api.routes()).running("127.0.0.1", 0)) as port,

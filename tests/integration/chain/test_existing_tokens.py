@@ -21,7 +21,6 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.errors import InvalidOptionError
-from hydra_node.gateway.data import permits
 from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.pay.wages import WageTerms
@@ -70,11 +69,10 @@ def test_reverts_are_explained_in_the_tokens_terms(client: ChainClient) -> None:
         actions.stake(client, Role.TRAINER, USDC)
 
 
-def test_the_tokens_logs_are_not_read_and_permits_are_optional(client: ChainClient) -> None:
+def test_the_tokens_logs_are_not_read(client: ChainClient) -> None:
     actions.stake(client, Role.TRAINER, USDC)
     client.history.refresh()
     assert client.history.find(Staked) and not client.history.find(Transfer)
-    assert permits.find_domain(client) is None
 
 
 def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: ChainClient) -> None:
@@ -148,4 +146,3 @@ def test_a_token_that_predates_the_standard_works(anvil: LocalChain, tmp_path: P
     actions.transfer(client, Wallet.create().address, USDC)
     with pytest.raises(TokenRefusedError, match="moved nothing"):
         actions.transfer(client, Wallet.create().address, 10**28)
-    assert permits.find_domain(client) is None

@@ -43,9 +43,9 @@ class Scene:
     client: ChainClient
     campaign: int
 
-    def draft(self, relayer: Relayer, number: int, *, data: int = 0, payout: str = "") -> UnsignedUpload:
+    def draft(self, relayer: Relayer, number: int, *, data: int = 0) -> UnsignedUpload:
         found = [raw_item(bytes([data or number, index] * 32), 0) for index in range(12)]
-        return relayer.draft(self.campaign, found, account=phone(number).address, payout=payout, subnet="a")
+        return relayer.draft(self.campaign, found, account=phone(number).address, subnet="a")
 
     async def opened(self, relayer: Relayer) -> None:
         await eventually(relayer.open_campaigns, "the policy")
@@ -61,7 +61,7 @@ def phone(number: int) -> Wallet:
 
 
 def accept(relayer: Relayer, draft: UnsignedUpload, signer: int) -> None:
-    relayer.accept(draft, phone(signer).sign_typed_data(draft.authorization), b"")
+    relayer.accept(draft, phone(signer).sign_typed_data(draft.authorization))
 
 
 @pytest.fixture
@@ -173,8 +173,6 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
         again = scene.draft(relayer, 1)
         with pytest.raises(RelayRefusedError, match="signature is not"):
             accept(relayer, first, signer=2)
-        with pytest.raises(RelayRefusedError, match="permit"):
-            accept(relayer, scene.draft(relayer, 1, payout=phone(2).address), signer=1)
         assert scene.host.store.pins() == pins
     await asyncio.to_thread(accept, relayer, first, 1)
     with pytest.raises(RelayRefusedError, match="still being sent"):
@@ -196,10 +194,10 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
     found = [raw_item(bytes([1, index] * 32), 0) for index in range(12)]
-    draft = relayer.draft(scene.campaign, found, account=attacker.address, payout="", subnet="a")
+    draft = relayer.draft(scene.campaign, found, account=attacker.address, subnet="a")
     assert attacker.sender is not None
     signature = attacker.sender.wallet.sign_typed_data(draft.authorization)
-    await asyncio.to_thread(relayer.accept, draft, signature, b"")
+    await asyncio.to_thread(relayer.accept, draft, signature)
     with actions.ensure_allowance(attacker, attacker.submissions.address, 50 * HYDRA):
         decoy = attacker.submissions.commit(scene.campaign, draft.submission.lot, 10 * HYDRA).event(Committed)
     own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.lot, signature)
@@ -221,7 +219,7 @@ async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it
 
     def submit(number: int, count: int) -> None:
         found = [raw_item(bytes([number, index] * 32), 0) for index in range(count)]
-        sender = {"account": phone(number).address, "payout": "", "subnet": str(number)}
+        sender = {"account": phone(number).address, "subnet": str(number)}
         accept(relayer, relayer.draft(campaign, found, **sender), number)
 
     async with Relayer(scene.host, scene.client, budget, [campaign]).running() as relayer:

@@ -160,7 +160,7 @@ async def test_uploads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         for _ in range(5):  # one more than fit into a subnet's share
             assert await status(http.post(UPLOAD, data=FULL)) == 200
         assert [await status(http.post(f"/data/submissions/{key}?signature=0x")) for key in "011"] == [404, 200, 404]
-        for path in (UPLOAD.replace("=1", "=2"), UPLOAD + "&payout=me", "/data/submissions/2?signature=0xz"):
+        for path in (UPLOAD.replace("=1", "=2"), UPLOAD + "&redemption=me", "/data/submissions/2?signature=0xz"):
             assert await status(http.post(path, data=FULL)) == 400
         monkeypatch.setattr(routes, "MAX_BUFFERED_BYTES", 100)
         assert await status(http.post(UPLOAD, data=FULL)) == 503

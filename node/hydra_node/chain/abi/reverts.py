@@ -36,8 +36,6 @@ _TEMPLATES = {
     "ERC20InsufficientBalance": "{sender} has {balance:down} and {needed:up} are needed",
     "ERC20InsufficientAllowance": "{spender} may spend {allowance:down} and {needed:up} are needed: approve first",
     "ERC20InvalidReceiver": "{receiver} cannot receive tokens",
-    "ERC2612ExpiredSignature": "the permit expired at {deadline}",
-    "ERC2612InvalidSigner": "the permit is signed by {signer}, not by {owner}",
     "Unauthorized": "{account} may not do this",
     "AccusationsClosed": "job {jobId} accepts accusations from its first launch until its closing round is final",
     "AlreadyInvited": "{invitation} already has an invitation; revoke it if it is unused, or add a link",

@@ -34,7 +34,6 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
-from hydra_node.gateway.data import permits
 from hydra_node.gateway.data.budget import DAY_SECONDS, BudgetCharge, Cost, RelayRefusedError, admit
 from hydra_node.gateway.data.examples import Example, examples_of, prompts_of
 from hydra_node.ipfs.ipld import unixfs
@@ -85,7 +84,7 @@ COMMIT_GAS = 450_000
 REVOKE_GAS = 200_000
 """The gas limit of a revocation, which is fixed for the same reason."""
 SUBMISSION_GAS = 950_000
-"""The gas of one submission: approval, commitment, reveal, claim, permit, transfer and the bond's return."""
+"""The gas of one submission: approval, commitment, reveal, claim and the bond's return."""
 
 
 class RelayStage(StrEnum):
@@ -106,15 +105,11 @@ _LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same i
 
 @dataclass(frozen=True, slots=True)
 class Relayed(Opening):
-    """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei.
-
-    With a `payout` address, `permit` lets the gateway forward the tokens of `account`.
-    """
+    """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei."""
 
     id: str
     campaign: int
     account: str
-    payout: str
     subnet: str
     size: int
     created_at: int
@@ -124,7 +119,6 @@ class Relayed(Opening):
     max_fee: int = 0
     gas: int = 0
     signature: bytes = b""
-    permit: bytes = b""
 
     @property
     def lot(self) -> Lot:
@@ -155,7 +149,7 @@ class _Progress:
 
 
 class Relayer:
-    """Commits, reveals, serves, claims and forwards for contributors, within a budget.
+    """Commits, reveals, serves and claims for contributors, within a budget.
 
     Args:
         host: The node that serves the data.
@@ -191,7 +185,6 @@ class Relayer:
         self._terms = partial(campaign_terms, client.history)
         self.now = 0
         self._finality_seconds = 0
-        self.permit_domain: permits.Domain | None = None
 
     # State, as of the last poll
 
@@ -301,14 +294,7 @@ class Relayer:
     # Admission. These methods block.
 
     def draft(
-        self,
-        campaign: int,
-        found: Sequence[items.Item],
-        *,
-        account: str,
-        payout: str,
-        subnet: str,
-        redemption: bytes = b"",
+        self, campaign: int, found: Sequence[items.Item], *, account: str, subnet: str, redemption: bytes = b""
     ) -> UnsignedUpload:
         """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal.
 
@@ -317,11 +303,6 @@ class Relayer:
         policy = self.open_campaigns().get(campaign)
         if policy is None:
             raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
-        if payout and self.permit_domain is None:
-            raise RelayRefusedError(
-                f"pay in {self.client.currency.symbol} cannot be forwarded to a payout address",
-                remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
-            )
         prepared = prepare_items(policy, found, "the submission")
         revealed = prepared.reveal_args(str(unixfs.cid_of(prepared.payload)))
         opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
@@ -333,7 +314,6 @@ class Relayer:
             id=secrets.token_hex(16),
             campaign=campaign,
             account=account,
-            payout=payout,
             subnet=subnet,
             size=len(prepared.payload),
             created_at=self.now,
@@ -344,13 +324,11 @@ class Relayer:
         authorization = commit_authorization(self.client, campaign, account, lot)
         return UnsignedUpload(self._admit(submission), prepared.payload, authorization)
 
-    def accept(self, draft: UnsignedUpload, signature: bytes, permit: bytes) -> None:
+    def accept(self, draft: UnsignedUpload, signature: bytes) -> None:
         """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
-        new = replace(draft.submission, signature=signature, permit=permit, created_at=self.now)
+        new = replace(draft.submission, signature=signature, created_at=self.now)
         if recover_typed_data_signer(draft.authorization, signature) != new.account:
             raise RelayRefusedError("the signature is not the contributor's", remedy="sign with the connected account")
-        if new.payout and recover_typed_data_signer(self._permit_message(new.account), permit) != new.account:
-            raise RelayRefusedError("the permit to forward the pay is not the contributor's")
         with self._admission:
             # Only the account's owner may learn this, or anybody could test guesses at its answers.
             if self._was_sent(new):
@@ -405,10 +383,6 @@ class Relayer:
         if key is None:
             raise RelayRefusedError("the invitation's signature is malformed", remedy="open the link again")
         return key
-
-    def _permit_message(self, owner: str) -> dict[str, Any]:
-        assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
-        return permits.permit_message(self.permit_domain, owner, self.client.address)
 
     def _was_sent(self, new: Relayed) -> bool:
         """Return whether the same account has submitted these items before. Other people may give the same answers."""
@@ -491,9 +465,6 @@ class Relayer:
         try:
             stored: dict[str, dict[str, Any]] = await asyncio.to_thread(self._store.pending)
             self.submissions = {key: Relayed(**record) for key, record in stored.items()}
-            self.permit_domain = await asyncio.to_thread(permits.find_domain, self.client)
-            if self.permit_domain is None:
-                log.warning("the token accepts no permits, so pay for data cannot be forwarded to payout addresses")
             self._finality_seconds = await asyncio.to_thread(finality_seconds, self.client)
             await asyncio.to_thread(self._history.refresh)
             self.now = self._history.now
@@ -592,22 +563,12 @@ class Relayer:
         if tree is not None and tree.reward_of(each.account):
             try:
                 claim(self.client, tree, each.account)
-                self._forward(each)
-            except RevertedError as error:  # an account is blocked, or the contributor has invalidated its permit
+            except RevertedError as error:  # the token blocks the account, for example
                 log.warning("failed to pay %s: %s", each.account, error)
                 self._progress[each.id].error = str(error)
                 self._progress[each.id].pay_again_at = self.now + REFUSED_RETRY_SECONDS
                 return
         self._progress[each.id] = _Progress(published=True, paid=True)
-
-    def _forward(self, each: Relayed) -> None:
-        token, spender = self.client.token, self.client.address
-        balance = token.balance_of(each.account) if each.payout else 0
-        if balance:
-            if not token.nonces(each.account):
-                with contextlib.suppress(RevertedError):  # anyone may send it first; the transfer shows if it holds
-                    token.permit(*permits.permit_arguments(each.account, spender, each.permit), key=f"permit-{each.id}")
-            actions.require_moved(token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}"))
 
     def _erase(self, each: Relayed) -> None:
         """Delete a submission's data, unless another submission has the same."""

@@ -50,7 +50,6 @@ Signature = Annotated[str, msgspec.Meta(pattern=r"\A0x([0-9a-fA-F]{130})?\Z")]
 class UploadQuery(msgspec.Struct):
     campaign: int
     account: str
-    payout: str = ""
     redemption: Signature = "0x"
     keep_personal_data: bool = False
 
@@ -66,7 +65,6 @@ class AdmissionQuery(msgspec.Struct):
 
 class SignatureQuery(msgspec.Struct):
     signature: Signature
-    permit: Signature = "0x"
 
 
 class WithdrawalQuery(msgspec.Struct):
@@ -111,10 +109,8 @@ class DataApi:
         chain = {
             "chain_id": client.deployment.chain_id,
             "public_rpc": self._public_rpc,
-            "gateway": client.address,
             "registry": client.submissions.address,
             "currency": msgspec.to_builtins(client.currency),
-            "permit_domain": self._relayer.permit_domain,
         }
         campaigns = [self._describe(*each) for each in self._relayer.open_campaigns().items()]
         return web.json_response({"chain": chain, "campaigns": campaigns})
@@ -206,8 +202,7 @@ class DataApi:
     async def _upload(self, request: web.Request) -> web.StreamResponse:
         """Receive items and return the values that the contributor must sign, or else the personal data in them."""
         query = _parse(request, UploadQuery)
-        payout = query.payout and parse_address(query.payout)
-        sender = {"account": parse_address(query.account), "payout": payout, "subnet": client_subnet(request)}
+        sender = {"account": parse_address(query.account), "subnet": client_subnet(request)}
         policy = self._policy(query.campaign)
         prompts = self._relayer.prompts(policy)
         if policy.prompts is not None and prompts is None:  # they are loading, as after a restart
@@ -268,8 +263,7 @@ class DataApi:
             draft = self._drafts.pop(request.match_info["id"], None)
             if draft is None:
                 raise web.HTTPNotFound(text="The upload has expired. Submit it again.")
-            signature, permit = bytes.fromhex(query.signature[2:]), bytes.fromhex(query.permit[2:])
-            await asyncio.to_thread(self._relayer.accept, draft, signature, permit)
+            await asyncio.to_thread(self._relayer.accept, draft, bytes.fromhex(query.signature[2:]))
         return web.json_response({})
 
     async def _status(self, request: web.Request) -> web.StreamResponse:

@@ -37,7 +37,7 @@ async function addChain(client, id, publicRpc) {
     await client.request({ method: "wallet_addEthereumChain", params: [chain] });
   } catch (cause) {
     if (cause.code === USER_REJECTED) throw cause;
-    const remedy = t("Add it in the wallet's settings, or disconnect the wallet and enter a payout address.");
+    const remedy = t("Add it in the wallet's settings, or disconnect the wallet to use this browser's key.");
     throw new Error(`${t("Your wallet could not add the chain with ID {id}.", { id })} ${remedy}`, { cause });
   }
 }

@@ -7,21 +7,12 @@ import { countRequests } from "./traffic.js";
 import * as wallet from "./wallet.js";
 import { t, translateDocument } from "./words.js";
 
-/** Return where the pay goes, in a few words and in full. */
-function describePayout() {
+/** Return where the pay for data goes, in a few words and in full. */
+function describeAccount() {
   if (wallet.connectedAddress()) {
     return {
       short: t("The pay goes to your wallet."),
-      full: t("This is your connected wallet. The contracts pay it directly."),
-    };
-  }
-  if (wallet.enteredAddress()) {
-    return {
-      short: t("The pay goes to your payout address."),
-      full: t(
-        "This is your payout address. Pay for computing arrives directly. " +
-          "Pay for data first reaches an account made in this browser, and the gateway forwards it.",
-      ),
+      full: t("This is your connected wallet."),
     };
   }
   return {
@@ -35,8 +26,9 @@ function describePayout() {
 
 function showWallet() {
   const connected = wallet.connectedAddress();
-  const { short, full } = describePayout();
-  at("paid-to").textContent = wallet.payoutAddress();
+  const { short, full } = describeAccount();
+  at("paid-to").textContent = wallet.contributorAddress();
+  at("computing-paid-to").textContent = wallet.payoutAddress();
   at("paid-how").textContent = full;
   at("pay-goes").textContent = short;
   field("payout").value = wallet.enteredAddress();
@@ -53,7 +45,7 @@ at("payout-form").addEventListener(
   "submit",
   reporting("wallet-status", () => {
     wallet.setPayout(field("payout").value.trim());
-    return t("Saved. It applies to what you contribute from now on.");
+    return t("Saved. It applies to what you compute from now on.");
   }),
 );
 

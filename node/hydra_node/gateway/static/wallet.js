@@ -1,4 +1,4 @@
-// The visitor's accounts: a key made in this page, a payout address, and the browser's wallets.
+// The visitor's accounts: a key made in this page, a payout address for computing, and the browser's wallets.
 
 import { selectChain } from "./chain.js";
 import * as viem from "./vendor/viem.js";
@@ -29,7 +29,10 @@ export const pageAddress = () => pageAccount().address;
 export const connectedAddress = () => wallet?.address ?? "";
 export const enteredAddress = () => localStorage.getItem(PAYOUT) ?? "";
 
-/** Return the address to pay. The window receives a "hydra-wallet" event when it changes. */
+/** Return the address that is paid for data. The contracts pay only the account that signs a submission. */
+export const contributorAddress = () => connectedAddress() || pageAddress();
+
+/** Return the address that is paid for computing. The window receives a "hydra-wallet" event when it changes. */
 export function payoutAddress() {
   return connectedAddress() || enteredAddress() || pageAddress();
 }
@@ -98,36 +101,28 @@ export function reconnect() {
   look();
 }
 
-/**
- * Return the account that submits data. Messages are built here: the gateway supplies values, but never types.
- *
- * The contracts pay only the account that signs. For a payout address, that is a forwarding account derived from the
- * page's key, which permits the gateway to move its tokens. Neither the page's key nor a wallet ever signs a permit.
- */
+/** Return the account that submits data. Messages are built here: the gateway supplies values, but never types. */
 export function contributor(chain) {
-  return createSigner(chain, wallet, wallet ? "" : enteredAddress());
+  return createSigner(chain, wallet);
 }
 
 /** Return the `contributor` that has signed an earlier submission, even if the pay now goes elsewhere. */
-export function signerOf(chain, { account, payout }) {
-  const signer = createSigner(chain, wallet?.address === account ? wallet : null, payout);
+export function signerOf(chain, { account }) {
+  const signer = createSigner(chain, wallet?.address === account ? wallet : null);
   if (signer.address === account) return signer;
   throw new Error(t("First connect the wallet or restore the key of {account}.", { account }));
 }
 
-function createSigner(chain, connected, payout) {
-  const { chain_id: chainId, public_rpc: publicRpc, registry, permit_domain: permitDomain, gateway } = chain;
-  const local = viem.privateKeyToAccount(
-    payout ? viem.keccak256(viem.concat([storedKey(), viem.getAddress(gateway), payout])) : storedKey(),
-  );
+function createSigner(chain, connected) {
+  const { chain_id: chainId, public_rpc: publicRpc, registry } = chain;
+  const local = pageAccount();
   const address = connected?.address ?? local.address;
-  const typed = ({ name, version, verifyingContract }, primaryType, types, message) => ({
-    domain: { name, version, chainId, verifyingContract },
+  const typed = (primaryType, types, message) => ({
+    domain: { name: "Hydra submissions", version: "1", chainId, verifyingContract: registry },
     primaryType,
     types: { [primaryType]: fields(types) },
     message,
   });
-  const domain = { name: "Hydra submissions", version: "1", verifyingContract: registry };
   const sign = async (message) => {
     if (!connected) return local.signTypedData(message);
     await selectChain(connected.client, chainId, publicRpc);
@@ -135,25 +130,18 @@ function createSigner(chain, connected, payout) {
   };
   return {
     address,
-    payout,
     /** Let the key of an invitation link, if there is one, give the invitation to this account. */
     async signRedemption(jobId, linkKey) {
       if (!linkKey) return "0x";
       const message = { jobId, contributor: address };
-      return linkKey.signTypedData(typed(domain, "Redeem", "uint256 jobId,address contributor", message));
+      return linkKey.signTypedData(typed("Redeem", "uint256 jobId,address contributor", message));
     },
     async signCommit(jobId, { commitment, itemCount, invitation, minGuaranteed, minUnchecked, nonce, deadline }) {
       const lot = { commitment, itemCount, invitation, minGuaranteed, minUnchecked };
-      return sign(typed(domain, "Commit", COMMIT_FIELDS, { jobId, contributor: address, ...lot, nonce, deadline }));
+      return sign(typed("Commit", COMMIT_FIELDS, { jobId, contributor: address, ...lot, nonce, deadline }));
     },
     async signRevocation(jobId, commitment) {
-      return sign(typed(domain, "Revoke", "uint256 jobId,bytes32 commitment", { jobId, commitment }));
-    },
-    async signPermit() {
-      if (!payout) return "0x";
-      const types = "address owner,address spender,uint256 value,uint256 nonce,uint256 deadline";
-      const message = { owner: address, spender: gateway, value: viem.maxUint256, nonce: 0, deadline: viem.maxUint256 };
-      return local.signTypedData(typed(permitDomain, "Permit", types, message));
+      return sign(typed("Revoke", "uint256 jobId,bytes32 commitment", { jobId, commitment }));
     },
   };
 }

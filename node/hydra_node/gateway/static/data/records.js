@@ -7,7 +7,6 @@ import { delMany, get, set, update } from "../vendor/idb-keyval.js";
  * @property {string} commitment Identifies it on the chain.
  * @property {number} campaign
  * @property {string} account The account that signed it, and that alone can withdraw it.
- * @property {string} payout The address to which that account forwards, or "".
  * @property {import("./items.js").Preview[][]} items
  * @property {string} [id] Identifies it at the gateway. Like what follows, it is known only to the browser that sent it.
  * @property {string} [title]

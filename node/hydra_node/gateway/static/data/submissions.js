@@ -97,7 +97,7 @@ async function refresh(form, record) {
 /** @param {Form} form */
 export async function showSubmissions(form) {
   if (at("data-form").inert) return; // a submission that is being sent would look lost
-  if (form.chain) await recoverSubmissions(form.chain);
+  if (form.chain) await recoverSubmissions();
   const all = await records.all();
   for (const each of all.filter(({ status }) => !status)) await refresh(form, each);
   const key = JSON.stringify(all.map((each) => [summary(each), canRestore(form, each)]));
@@ -138,9 +138,9 @@ function progress({ stage, paid }) {
 }
 
 /** @param {records.Submission} record */
-function summary({ account, payout, items, status, isWithdrawn }) {
+function summary({ account, items, status, isWithdrawn }) {
   const { stage, scores, pay_seconds: seconds, error } = status;
-  const payment = scores ? pay(status, payout || account) : "";
+  const payment = scores ? pay(status, account) : "";
   if (isWithdrawn) return `${t("You have withdrawn this submission.")} ${payment}`;
   if (scores) {
     const counts = { count: scores.filter(Boolean).length, total: items.length };
@@ -154,7 +154,7 @@ function summary({ account, payout, items, status, isWithdrawn }) {
 }
 
 function pay({ amount_wei: wei, currency, paid, error }, address) {
-  if (error) return t("The pay could not be forwarded: {reason}", { reason: translateMessage(error) });
+  if (error) return t("The pay could not be sent: {reason}", { reason: translateMessage(error) });
   if (!BigInt(wei)) return t("Nothing is paid.");
   const transfer = { amount: tokens(wei, currency), address };
   return paid ? t("{amount} paid to {address}.", transfer) : t("{amount} is being sent to {address}.", transfer);

@@ -41,21 +41,21 @@ async function send(form) {
   const items = [...form.items];
   const draft = form.draftKey();
   const signer = contributor(form.chain);
-  const sender = { campaign: number, account: signer.address, payout: signer.payout };
+  const sender = { campaign: number, account: signer.address };
 
   showText("data-status", t("Uploading …"));
   const redemption = await signer.signRedemption(number, linkKey(number));
   const { id, ...lot } = await upload(form, { ...sender, redemption }, items);
   requireAsShown(shown, lot, items.length);
   showText("data-status", t("Signing …"));
-  const signatures = { signature: await signer.signCommit(number, lot), permit: await signer.signPermit() };
+  const signature = await signer.signCommit(number, lot);
 
   // Recorded first: the gateway may accept the submission even if its answer is lost. Clips are too large to stay.
   const previews = items.map((item) => previewItem(columnsAsked(campaign, "each"), item).filter((cell) => !cell.clip));
   const record = { ...sender, id, commitment: lot.commitment, draft, title, groups, items: previews };
   await records.keepItems(record, items);
   await records.add(record);
-  await post(`/data/submissions/${id}`, signatures).catch(async (error) => {
+  await post(`/data/submissions/${id}`, { signature }).catch(async (error) => {
     if (error.status < 500) await records.forget(record);
     throw error;
   });

@@ -2,18 +2,18 @@
 
 import { askVisitor, h } from "../dom.js";
 import { getJson, post } from "../request.js";
-import { contributor, signerOf } from "../wallet.js";
+import { contributorAddress, signerOf } from "../wallet.js";
 import { t } from "../words.js";
 import * as records from "./records.js";
 
 const recovered = new Set();
 
 /** List what the visitor's account has submitted elsewhere, as after its key was restored on a new phone. */
-export async function recoverSubmissions(chain) {
-  const { address: account, payout } = contributor(chain);
+export async function recoverSubmissions() {
+  const account = contributorAddress();
   if (recovered.has(account)) return;
   for (const { campaign, commitment, withdrawn } of await getJson(`/data/accounts/${account}`)) {
-    const record = { campaign, commitment, account, payout, items: [], status: { stage: "archived" } };
+    const record = { campaign, commitment, account, items: [], status: { stage: "archived" } };
     await records.add(record);
     if (withdrawn) await records.change(record, { isWithdrawn: true });
   }
