@@ -90,7 +90,7 @@ def tap(page: Page, name: str) -> None:
 def submit_and_buy(page: Page, campaign: Campaign, folder: Path) -> list[dict[str, Any]]:
     """Submit the draft, close the campaign, and return the rows of its dataset."""
     submit(page)
-    shows(page, "#submitted", "Published to the validators")
+    shows(page, "#submitted", "Handed to the validators")
     campaign.cancel()
     campaign.export(folder / "bought.parquet")
     return pq.read_table(folder / "bought.parquet").to_pylist()
@@ -138,7 +138,7 @@ def test_a_recording_is_heard_redone_and_sent_once_over_a_bad_link(
 
     page.route(re.compile(r"\?signature="), lose_answer, times=1)
     submit(page)
-    shows(page, "#submitted", "Published to the validators")
+    shows(page, "#submitted", "Handed to the validators")
     shows(page, "#count", "0 added")
     history = host.owner.session.reader.history
     history.refresh()

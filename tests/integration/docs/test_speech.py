@@ -87,7 +87,7 @@ def read_aloud(page: Page, microphone: Microphone, speaker: str, takes: Takes) -
         page.get_by_role("button", name="Add").tap()
         shows(page, "#count", f"{count + 1} added")
     submit(page)
-    shows(page, "#submitted", "Published to the validators")
+    shows(page, "#submitted", "Handed to the validators")
     shows(page, "#admission", "You have given all")
 
 

@@ -339,7 +339,7 @@ class Relayer:
             # Deleting the submission would later delete the operator's own copy too.
             is_own = any(each.cid == new.cid for each in self.submissions.values())
             if not is_own and Cid.parse(new.cid) in self._host.store.pins():
-                raise RelayRefusedError("these items are already published")
+                raise RelayRefusedError("the gateway already holds these items")
             self._host.ipfs.add(draft.payload)
             self._store.put(new.id, asdict(new))
             self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock

@@ -15,9 +15,9 @@ export function askAboutPersonalData(flagged) {
   const entries = flagged.map(({ index, kind, masked }) =>
     h("li", {}, t("Item {number}: {kind} {masked}", { number: index + 1, kind: translateMessage(kind), masked })),
   );
-  const warning = h("p", {}, t("Nothing is published yet. Once it is, copies of it cannot be recalled."));
+  const warning = h("p", {}, t("Nothing is submitted yet. Once it is, copies of it cannot be recalled."));
   return askVisitor(t("This looks like personal data"), [warning, h("ul", {}, entries)], {
     [Choice.SKIP]: t("Leave these items out"),
-    [Choice.KEEP]: t("Publish them anyway"),
+    [Choice.KEEP]: t("Submit them anyway"),
   });
 }

@@ -1,4 +1,4 @@
-// The visitor's submissions in IndexedDB, each with a copy of its items until they are published.
+// The visitor's submissions in IndexedDB, each with a copy of its items until they are delivered.
 
 import { delMany, get, set, update } from "../vendor/idb-keyval.js";
 

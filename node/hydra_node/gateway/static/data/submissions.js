@@ -15,10 +15,10 @@ import { recoverSubmissions, withdraw } from "./withdrawal.js";
 const STAGES = {
   queued: t("Received. You can close this page: your items stay on this device until they are confirmed."),
   committed: t("Submitted. You can close this page: the gateway does the rest."),
-  revealed: t("Published to the validators. You can close this page: the gateway does the rest."),
+  revealed: t("Handed to the validators. You can close this page: the gateway does the rest."),
   scored: t("Scored. Fetching the verdicts …"),
   failed: t("The gateway could not submit this in time."),
-  missed: t("The gateway did not publish this in time, so it earns nothing."),
+  missed: t("The gateway did not hand this to the validators in time, so it earns nothing."),
   unscored: t("The validators reached no result, so nothing is paid."),
   unknown: t("The gateway has no record of this submission."),
   archived: t("This was submitted with your key. Its details are not on this device."),
@@ -26,7 +26,7 @@ const STAGES = {
 };
 const STEPS = ["queued", "committed", "revealed", "scored"]; // and then it is paid
 const LOST = ["failed", "missed", "unknown"]; // stages from which the items can be submitted again
-const UNPUBLISHED = ["queued", "failed", "missed"]; // stages with nothing to withdraw
+const UNDELIVERED = ["queued", "failed", "missed"]; // stages with nothing to withdraw
 const ENDED = ["scored", "unscored", "revoked"];
 const REASONS = {
   "out-of-distribution": t("unlike what the campaign wants"),
@@ -115,7 +115,7 @@ function article(form, record) {
     await withdraw(form.chain, record);
     await showSubmissions(form);
   });
-  const canWithdraw = !record.isWithdrawn && !UNPUBLISHED.includes(status.stage);
+  const canWithdraw = !record.isWithdrawn && !UNDELIVERED.includes(status.stage);
   const entries = record.items.map((cells, index) => listEntry(cells, verdict(status, index)));
   return h(
     "article",
