@@ -39,7 +39,6 @@ _COMMANDS = {
     "device revoke": "gateway.revoke",
     "devnet down": "devnet.down",
     "devnet fund": "devnet.fund",
-    "devnet status": "devnet.status",
     "devnet up": "devnet.up",
     "doctor": "doctor.doctor",
     "gateway": "gateway.gateway",

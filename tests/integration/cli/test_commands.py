@@ -16,10 +16,12 @@ import pytest
 from sklearn.datasets import load_digits
 
 from examples.demo.cluster import with_keys
+from hydra_node import Client, Config
 from hydra_node.chain.abi.artifacts import names
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.actions import open_job
 from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.devnet.network import DevnetStatus
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.session import config
 from tests.support.chain.committee import JOB, skip_time
@@ -50,17 +52,19 @@ def test_stake_unstake_and_balance_agree(hydra: Command) -> None:
     assert last_line(hydra("balance", "--json").stdout)["unbonding_wei"]["trainer"] == 40 * 10**18
 
 
-def test_status_lists_every_contract(hydra: Command) -> None:
-    status = last_line(hydra("devnet", "status", "--json").stdout)
-    assert status["running"] is True
-    assert set(status["contracts"]) == set(names()) - {"Factory", "DrandBeacon"}
+def running_devnet(home: Path) -> DevnetStatus:
+    status = Client(Config(home=home)).devnet.status()
+    assert status is not None
+    return status
 
 
-def test_devnet_up_is_idempotent(hydra: Command) -> None:
-    first = last_line(hydra("devnet", "status", "--json").stdout)
+def test_devnet_up_is_idempotent_and_lists_every_contract(home: Path, hydra: Command) -> None:
+    first = running_devnet(home)
     again = hydra("devnet", "up", "--port", "0", "--json")
     assert again.returncode == 0, again.stderr
-    assert last_line(hydra("devnet", "status", "--json").stdout)["contracts"] == first["contracts"]
+    (shown,) = [event for event in map(json.loads, again.stdout.splitlines()) if event["event"] == "up"]
+    assert shown["contracts"] == first.contracts
+    assert set(shown["contracts"]) == set(names()) - {"Factory", "DrandBeacon"}
 
 
 def test_devnet_up_warns_if_another_chain_is_configured(hydra: Command, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,7 +178,7 @@ def test_port_in_use_is_reported_and_leaves_no_state(tmp_path: Path) -> None:
         port = str(taken.getsockname()[1])
         assert_error(run_in(tmp_path, "devnet", "up", "--bare", "--port", port), port)
     assert not (tmp_path / "devnet" / "deployment.json").exists()
-    assert last_line(run_in(tmp_path, "devnet", "status", "--json").stdout)["running"] is False
+    assert Client(Config(home=tmp_path)).devnet.status() is None
 
 
 def test_unknown_chain_backend_is_rejected(tmp_path: Path) -> None:
@@ -504,9 +508,9 @@ def test_duplicate_wallet_name_fails_before_password_prompt(hydra: Command) -> N
 
 
 def test_second_machine_joins_through_config(home: Path, hydra: Command, tmp_path: Path) -> None:
-    status = last_line(hydra("devnet", "status", "--json").stdout)
+    status = running_devnet(home)
     deployment = str(home / "devnet" / "deployment.json")
-    for name, value in (("rpc", status["rpc"]), ("deployment", deployment), ("bootstrap", status["peers"][0])):
+    for name, value in (("rpc", status.rpc), ("deployment", deployment), ("bootstrap", str(status.peer))):
         assert run_in(tmp_path, "config", "set", name, value).returncode == 0
     address = last_line(run_in(tmp_path, "wallet", "new", "tom", "--json").stdout)["address"]
     assert hydra("devnet", "fund", address, "--amount", "7 HYDRA").returncode == 0

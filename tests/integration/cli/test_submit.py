@@ -109,8 +109,9 @@ def test_interrupt_during_rpc_outage_exits_promptly(tmp_path: Path) -> None:
         assert run_in(tmp_path, "devnet", "fund", "me").returncode == 0
         with started(tmp_path, "stake-and-train", "--stake", "100 HYDRA") as trainer:
             until(trainer.stdout, "waiting")
-            status = json.loads(run_in(tmp_path, "devnet", "status", "--json").stdout)
-            os.kill(status["pid"], signal.SIGKILL)
+            status = Client(Config(home=tmp_path)).devnet.status()
+            assert status is not None
+            os.kill(status.pid, signal.SIGKILL)
             with pytest.raises(subprocess.TimeoutExpired):
                 trainer.wait(4)
             trainer.send_signal(signal.SIGINT)

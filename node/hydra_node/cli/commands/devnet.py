@@ -28,6 +28,7 @@ def up(
     """Start a local network that can train, and fund your wallet with test tokens.
 
     It runs in the background. After `devnet down`, it resumes with the same chain, validator and trainers.
+    If it is running, this prints its addresses again, and with --json its processes and contracts too.
     For a network that other machines can join, see `host start`.
 
     Example: hydra-node devnet up
@@ -48,9 +49,7 @@ def up(
         listen=listen,
         user=user,
     )
-    text = (
-        f"{status.chain} chain {status.chain_id} at {status.rpc}, peer at {status.peer}; try: hydra-node devnet status"
-    )
+    text = f"{status.chain} chain {status.chain_id} at {status.rpc}, peer at {status.peer}"
     output.event("up", text, directory=devnet.folder, **asdict(status))
     if client.config.rpc not in ("", status.rpc):
         # The URL is not shown, because it may contain an API key.
@@ -82,30 +81,6 @@ def down(client: Client, output: Output) -> None:
     """
     stopped = client.devnet.down()
     output.event("down", "stopped" if stopped else "nothing was running", stopped=stopped)
-
-
-def status(client: Client, output: Output) -> None:
-    """Show the devnet's processes and contract addresses.
-
-    Example: hydra-node devnet status
-    """
-    devnet = client.devnet
-    now = devnet.status()
-    if now is None:
-        output.event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
-        return
-    fields = {
-        "running": True,
-        "chain": now.chain,
-        "chain_id": now.chain_id,
-        "rpc": now.rpc,
-        "pid": now.pid,
-        "directory": devnet.folder,
-        "peers": [now.peer] if now.peer else [],
-        "workers": now.workers,
-        "contracts": now.contracts,
-    }
-    output.details("status", fields)
 
 
 def fund(

@@ -42,7 +42,7 @@ def test_every_command_takes_the_shared_options(path: tuple[str, ...], command: 
         "--wallet list --rpc=x data list --json",
         "--yes config -w a show --json",
         "--json config set wallet ada",
-        "--json devnet status",
+        "--json devnet down",
         "--json volunteer pause",
     ],
 )
