@@ -55,7 +55,6 @@ _COMMANDS = {
     "job create": "job_create.create",
     "job evaluate": "job.evaluate",
     "job export": "job.export",
-    "job leave": "job.leave",
     "job list": "listing.list_jobs",
     "job show": "job.show",
     "job verify": "job.verify",

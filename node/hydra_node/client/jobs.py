@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from hydra_node.client.escrow import Escrowed
 from hydra_node.events import Listener, ModelExported
-from hydra_node.roles.participant.account import leave_job
 from hydra_node.roles.participant.job_status import JobStatus, job_status
 from hydra_node.roles.sponsor.jobs import evaluation
 from hydra_node.roles.sponsor.jobs.validation.curve import Metrics, ValidationCurve
@@ -87,10 +86,6 @@ class Job(Escrowed["Job"]):
         from hydra_node.roles.verifier import verify_job
 
         return verify_job(self._session, self.number, accuse=accuse, threads=threads, ray=ray)
-
-    def leave(self) -> None:
-        """Leave the job as a trainer. Before training begins, this frees the stake; afterward, it is final."""
-        leave_job(self._session, self.number)
 
     async def _follow(self, report: Listener) -> Job:
         from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery

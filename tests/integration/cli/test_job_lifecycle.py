@@ -71,7 +71,7 @@ def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command,
     assert (shown["seated"], len(shown["waiting"])) == ([], 2)
     make_move(client_of(home, "vera"), job, Seating(shown["waiting"]))
     assert "100 HYDRA is allocated to running jobs" in hydra("unstake", "1 HYDRA").stderr
-    assert "you can unstake now" in hydra("job", "leave", str(job), "--yes").stdout
+    assert registration.leave_if_unused(client_of(home, "me"), job)
     assert hydra("unstake", "100 HYDRA").returncode == 0
 
     assert hydra("job", "cancel", str(job), "--yes", "--wallet", "tom").returncode == 2

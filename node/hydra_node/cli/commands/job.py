@@ -44,14 +44,6 @@ def cancel(number: NumberArgument, client: Client) -> None:
     _handle(client, number).cancel()
 
 
-def leave(number: NumberArgument, client: Client) -> None:
-    """Leave a job as a trainer. Before training begins, this frees your stake.
-
-    Example: hydra-node job leave 2
-    """
-    client.job(number).leave()
-
-
 def show(number: NumberArgument, client: Client, output: Output) -> None:
     """Show the terms, escrow and progress of a job or campaign.
 

@@ -273,7 +273,7 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int | None) -> in
             f"of {client.currency.format(account.active)} staked, "
             f"{client.currency.format(account.allocated)} is allocated to running jobs",
             expected=f"at most {client.currency.format(free)} to unbond",
-            remedy="a job frees its stake when it ends; before training begins, see: hydra-node job leave --help",
+            remedy="wait for their end; before training begins, stop the trainer, or run: hydra-node leave",
         )
     return wei or free
 
@@ -419,12 +419,3 @@ def _pending_results(client: ChainClient, address: str) -> list[Notice]:
 def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:
     names = ", ".join(job_name(client, job) for job in jobs)
     return f"cannot fetch the rewards of {names}: no peer provided the reward document"
-
-
-def leave_job(session: Session, number: int) -> None:
-    """Leave a job as a trainer, once the user has agreed."""
-    client = session.signer
-    session.confirm(f"Leave job {number}? If you have had a seat and training has begun, you cannot rejoin.")
-    client.training.leave(number)
-    when = "once the job has ended" if client.training.trainer(number, client.address).allocation else "now"
-    session.report(Notice(f"left job {number}; you can unstake {when}", Topic.LEFT, job=number))
