@@ -79,12 +79,10 @@ def forget(
     *,
     client: Client,
 ) -> None:
-    """Revoke a submission, delete its keys and stop serving it.
+    """Withdraw a submission, and stop serving it.
 
-    The on-chain revocation asks other key holders to delete their keys too, which Hydra nodes do. It cannot erase
-    copies of public or already decrypted data. Until the campaign closes, revoking forfeits the pay and the bond. After
-    that, you keep both, and others delete their keys one notice period after the campaign ends. In either case, later
-    jobs and exports leave your items out.
+    This cannot erase copies that others have fetched. Until the campaign closes, withdrawing forfeits the pay and the
+    bond. After that, you keep both. In either case, later jobs and exports leave your items out.
 
     Example: hydra-node data forget 4294967299
     """
