@@ -19,12 +19,7 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.roles.contributor.workflow import warn_of_languages
 from hydra_node.roles.participant.escrow import appeal_round
 from hydra_node.roles.sponsor.campaigns import names
-from hydra_node.roles.sponsor.campaigns.reference import (
-    load_located,
-    note_duplicates,
-    note_wants,
-    plan_checks,
-)
+from hydra_node.roles.sponsor.campaigns.reference import load_located, note_duplicates, note_wants, plan_checks
 from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_node.session.node import WalletNode
 from hydra_validator import api

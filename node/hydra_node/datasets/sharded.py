@@ -25,13 +25,7 @@ from cachetools import LRUCache, cached
 from numpy.typing import NDArray
 
 from hydra_node.datasets import images, items
-from hydra_node.datasets.campaign_manifest import (
-    ContentSource,
-    Manifest,
-    fetch_node,
-    load_entry,
-    load_reference,
-)
+from hydra_node.datasets.campaign_manifest import ContentSource, Manifest, fetch_node, load_entry, load_reference
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.datasets.lineage import DataTerms, Lineage

@@ -11,12 +11,7 @@ from pathlib import Path
 from typing import NewType, Self
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    load_pem_private_key,
-)
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from multiformats import multibase
 from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey

@@ -16,12 +16,7 @@ from typing import Protocol, TypeVar
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import READ_AHEAD, FetchLeaves
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import (
-    ContentNotFoundError,
-    InvalidCidError,
-    StorageError,
-    StorageUnavailableError,
-)
+from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, StorageError, StorageUnavailableError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient, check_api_address

@@ -38,9 +38,7 @@ from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.invitation_links import key_of
-from hydra_node.roles.participant.withdrawals import (
-    network_name,
-)
+from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize

@@ -23,10 +23,7 @@ from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.scores import ScoredSubmission
-from hydra_node.roles.participant.withdrawals import (
-    CurrentDataset,
-    apply_withdrawals,
-)
+from hydra_node.roles.participant.withdrawals import CurrentDataset, apply_withdrawals
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize

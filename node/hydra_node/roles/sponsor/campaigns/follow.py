@@ -22,11 +22,7 @@ from hydra_node.protocol.settlements import fetching_result
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.escrow import recovery_for
-from hydra_node.roles.participant.withdrawals import (
-    find_withdrawn,
-    manifest_without,
-    network_name,
-)
+from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening

@@ -29,9 +29,7 @@ from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.models.recipe import MODEL_KEYWORDS
 from hydra_node.p2p.host import Host
 from hydra_node.roles.participant.datasets import current_dataset, reachable_chain
-from hydra_node.roles.participant.withdrawals import (
-    CurrentDataset,
-)
+from hydra_node.roles.participant.withdrawals import CurrentDataset
 from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.jobs import evaluation
 from hydra_node.roles.sponsor.jobs.evaluate import records

@@ -11,9 +11,7 @@ from typing import Any, NamedTuple, Self
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.database import open_database, transaction
 from hydra_node.errors import HydraError
-from hydra_node.roles.participant.withdrawals import (
-    network_name,
-)
+from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.system.filesystem import private_directory
 
