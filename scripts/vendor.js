@@ -24,7 +24,7 @@ const GATEWAY = {
   "viem.js": `
     export {
       createClient, custom, formatEther, getAddress, hexToBytes, isAddress,
-      sha256, verifyMessage,
+      sha256,
     } from "viem";
     export { generatePrivateKey, privateKeyToAccount } from "viem/accounts";
     export { getAddresses, getChainId, requestAddresses, signTypedData, switchChain } from "viem/actions";

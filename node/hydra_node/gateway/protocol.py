@@ -140,8 +140,3 @@ def read_result(data: bytes, text: str, signer: str, number: int, parameters: in
     if not seconds >= 0:  # also true of NaN
         raise InvalidMessageError(f"a result took {seconds} seconds")
     return Answer(result, digest, seconds)
-
-
-def receipt(chain_id: int, escrow: str, signer: str, wei: int) -> str:
-    """Return the text with which a gateway acknowledges all of a key's certified pay so far."""
-    return f"hydra-receipt:{chain_id}:{escrow.lower()}:{signer}:{wei}"

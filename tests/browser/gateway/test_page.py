@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import io
-import json
 import re
 import struct
 import threading
@@ -17,10 +16,7 @@ from PIL import Image
 from playwright.async_api import Page, Route, WebSocketRoute, async_playwright, expect
 
 from harness import scripted_browsers
-from harness.scripted_browsers import GATEWAY, JOB_ID, RATE, Served, SlowModel, served
-from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.gateway import protocol
+from harness.scripted_browsers import JOB_ID, RATE, Served, SlowModel, served
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import Work
 from hydra_node.gateway.visitor import Visitor
@@ -348,15 +344,3 @@ async def test_a_visitor_is_paid_at_its_address_and_keeps_the_highest_valid_rece
         await phone.shows("#compute-account", f"Being sent{wage / 1e18:g} HYDRA")
         assert [(each.address, each.wei) for each in ledger.payments()] == [(PAYOUT, wage)]
         await phone.check_layout("paid")
-
-        account = await page.evaluate(f"fetch('/compute/accounts/{signer}').then((answer) => answer.json())")
-        await page.route("**/compute/accounts/*", lambda to: to.fulfill(json=account))
-        for wallet, wei, complaint in [(Wallet.create(), 2 * wage, "invalid receipt"), (GATEWAY, 1, "^$")]:
-            text = protocol.receipt(1, "0xe5c0", signer, wei)
-            account["receipt"] = {"text": text, "signature": f"0x{wallet.sign_message(text).hex()}"}
-            await phone.shows("#compute-error", complaint)
-        async with page.expect_download() as download:
-            await phone.tap("Save the receipt")
-        (receipt,) = json.loads((await (await download.value).path()).read_bytes())
-        assert receipt["text"].endswith(f"{signer}:{wage}")
-        assert recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:])) == GATEWAY.address

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +11,6 @@ from playwright.async_api import Browser, BrowserContext, Page, async_playwright
 
 from harness.single_process import accuracy, train_single
 from hydra_node.chain.bindings.events import TrainerBanned
-from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.gateway.server import STATIC
 from hydra_node.protocol.jobs.job import final_checkpoint
@@ -135,10 +133,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World, mon
         paid = []
         for page in (steady, reopened):
             await shows(page, "#compute-money", "Paid")
-            (receipt,) = json.loads(await page.evaluate("localStorage.getItem('hydra-receipts')")).values()
-            signer = recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:]))
             paid.append(await balance(page))
-            assert signer == world.client("gateway").address and receipt["text"].endswith(f":{paid[-1]}")
         assert min(paid) > 0 and result["banned"] == 1 and await balance(liar) == 0
         assert result["browsers_wei"] == sum(paid) and result["checked"] == result["delegated"]
         assert not job.sponsor.history.find(TrainerBanned)

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Annotated, Any
 
 import msgspec
@@ -14,7 +13,6 @@ from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import PayoutBook
 
 BODY_SECONDS = 20.0
-_CACHED_RECEIPTS = 1024
 
 
 class _Redemption(msgspec.Struct):
@@ -26,7 +24,7 @@ class AccountApi:
     """Serves the accounts in a `ledger`, whether or not the gateway has a job.
 
     Args:
-        client: Chain client with the gateway's wallet, which signs the receipts.
+        client: Chain client with the gateway's wallet.
         ledger: The gateway's books.
         why_idle: Returns why a key's browser gets no work, or an empty string.
         trains: Whether the gateway takes jobs, so that a visitor can wait for one.
@@ -39,7 +37,6 @@ class AccountApi:
         self._ledger = ledger
         self._why_idle = why_idle
         self._trains = trains
-        self._sign = lru_cache(maxsize=_CACHED_RECEIPTS)(client.sign_message)
         # Anybody can ask. One at a time, they neither use up the threads nor queue for the ledger ahead of a step.
         self._turn = asyncio.Lock()
 
@@ -68,16 +65,10 @@ class AccountApi:
             return web.json_response(await asyncio.to_thread(redeem))
 
     def _describe(self, signer: str) -> dict[str, Any]:
-        client = self._client
         statement = self._ledger.statement(signer)
         account = statement.account
-        receipt = None
-        if account.earned:
-            text = protocol.receipt(client.deployment.chain_id, client.escrow.address, signer, account.earned)
-            receipt = {"text": text, "signature": f"0x{self._sign(text.encode()).hex()}"}
         return {
-            "gateway": client.address.lower(),
-            "currency": msgspec.to_builtins(client.currency),
+            "currency": msgspec.to_builtins(self._client.currency),
             "trains": self._trains,
             "samples": account.samples,
             "pending_wei": str(statement.pending),
@@ -89,5 +80,4 @@ class AccountApi:
             "invited": statement.is_invited,
             "banned": account.is_banned,
             "waiting": self._why_idle(signer),
-            "receipt": receipt,
         }

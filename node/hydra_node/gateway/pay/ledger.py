@@ -63,7 +63,6 @@ class GatewayAccount(msgspec.Struct):
     Attributes:
         payout: The address that receives the key's pay.
         saved: The wei from ended jobs that are still too few to send.
-        earned: The wei that the key has earned with certified work.
         paid: The wei that were sent to the payout address.
         samples: The number of samples accepted from the key.
         is_banned: Whether it has returned a false result.
@@ -71,7 +70,6 @@ class GatewayAccount(msgspec.Struct):
 
     payout: str
     saved: int = 0
-    earned: int = 0
     paid: int = 0
     samples: int = 0
     is_banned: bool = False
@@ -347,10 +345,6 @@ class PayoutBook:
     def _add_wages(self, book: JobBook, wages: Mapping[str, int]) -> None:
         for signer, wei in wages.items():
             book.wages[signer] += wei
-            if signer not in book.liars:
-                account = self._known_account(signer)
-                account.earned += wei
-                self._save(signer, account)
 
     def _books(self) -> dict[int, JobBook]:
         rows = self._db.execute("SELECT job, book FROM jobs ORDER BY job")

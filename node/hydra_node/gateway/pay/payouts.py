@@ -138,7 +138,7 @@ class Payouts:
         return True
 
     def _count_wages(self, job_id: int, book: JobBook) -> None:
-        # Only final certificates count, or a reorganization could take away the pay behind a signed receipt.
+        # Only final certificates count, or a reorganization could take away pay that a visitor was promised.
         for certification in head_of(self._client.history, job_id, final=True).certifications[book.segments :]:
             paid_samples = {}
             for step in fetch_segment(self._host.ipfs, certification):

@@ -1,11 +1,10 @@
 // This device's account at the gateway: what it has earned, and where that money is.
 
 import { tokens } from "../amounts.js";
-import { at, showFacts, showText } from "../dom.js";
+import { showFacts, showText } from "../dom.js";
 import { getJson } from "../request.js";
 import { t } from "../words.js";
 import { sampleCount } from "./format.js";
-import { hasReceipts } from "./receipts.js";
 
 /** Return the account of a lowercase address. */
 export function fetchAccount(address) {
@@ -36,5 +35,4 @@ export function showAccount(account) {
     "compute-minimum",
     isTooSmall ? t("The gateway sends no less than {amount}.", { amount: amount(least) }) : "",
   );
-  at("compute-save").hidden = !hasReceipts();
 }

@@ -12,7 +12,6 @@ import { hasInvitation, redeemInvitation, rememberInvitation } from "./invitatio
 import { Job, Stage } from "./job.js";
 import { mountNightScreen } from "./night.js";
 import { obstacle, showOffer } from "./offer.js";
-import { hasReceipts, keepReceipt, saveReceipts } from "./receipts.js";
 import { ScreenLock } from "./screen_lock.js";
 
 // These belong to the tab: a reload goes on computing, but a later visit waits for a tap.
@@ -50,7 +49,6 @@ export class ComputeSection {
   }
 
   #listen() {
-    at("compute-save").addEventListener("click", saveReceipts);
     at("compute-button").addEventListener("click", () => (isStarted() ? this.#stop() : this.#start()));
     at("compute-limit").addEventListener("change", () => {
       traffic.setLimit(Number(field("compute-limit").value));
@@ -83,26 +81,18 @@ export class ComputeSection {
     try {
       this.#offer = await getJson("/compute/offer");
       showOffer(this.#offer);
-      await this.#setAccount(await fetchAccount(this.#address));
+      this.#account = await fetchAccount(this.#address);
+      showAccount(this.#account);
       showText("compute-error", "");
     } catch (error) {
       showText("compute-error", error.message);
     }
   }
 
-  async #setAccount(account) {
-    this.#account = account;
-    try {
-      await keepReceipt(account, this.#address);
-    } finally {
-      showAccount(account);
-    }
-  }
-
   async #start() {
     this.#failure = "";
     try {
-      if (hasInvitation()) await this.#setAccount(await redeemInvitation(this.#address));
+      if (hasInvitation()) this.#account = await redeemInvitation(this.#address);
       sessionStorage.setItem(STARTED, "yes");
     } catch (error) {
       this.#failure = error.message;
@@ -175,7 +165,7 @@ export class ComputeSection {
   #show() {
     // A gateway that only collects data never shows the section.
     const hasWork = this.#offer || this.#account?.trains;
-    const hasHistory = this.#account?.samples > 0 || this.#account?.invited || hasReceipts();
+    const hasHistory = this.#account?.samples > 0 || this.#account?.invited;
     if (hasWork || isStarted() || hasInvitation() || hasHistory) at("compute").hidden = false;
     at("compute-invitation").hidden = !hasInvitation();
     at("compute-button").hidden = !isStarted() && Boolean(this.#refusal());
