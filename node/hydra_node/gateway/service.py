@@ -75,14 +75,10 @@ class GatewayOptions(Options):
     """Percentage of the browsers' pay to keep."""
     check_rate: Annotated[float, Meta(ge=0, le=1)] = 0.05
     """Fraction of the browsers' results to recompute."""
-    public_rpc: str = ""
-    """JSON-RPC URL that anyone may see, with which visitors' wallets add the chain."""
 
     def _validate(self) -> None:
         if self.public_url and not self.public_url.startswith(("http://", "https://")):
             raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
-        if self.public_rpc and not self.public_rpc.startswith(("http://", "https://")):
-            raise InvalidOptionError("invalid --public-rpc", expected="a URL such as https://rpc.example.org")
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
         if not (self.stake or self.job):
@@ -141,7 +137,7 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
             relayer = Relayer(host, chain, budget, options.campaigns, payouts.owed)
             await stack.enter_async_context(relayer.running())
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
-            routes: list[AbstractRouteDef] = [*DataApi(relayer, options.public_rpc).routes(), *compute.routes()]
+            routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
             server = Gateway(
                 routes,
                 public_url=options.public_url,

@@ -1,9 +1,9 @@
-"""A visitor's wallet signs for the gateway's chain, also if it has never heard of it or does not announce itself."""
+"""A visitor's wallet signs for the gateway's chain, also if it is on another one or does not announce itself."""
 
 import contextlib
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -19,7 +19,6 @@ from tests.support.gateway import new_phone, open_page, phone_browser
 pytestmark = pytest.mark.slow
 ADDRESS = "0x" + "1" * 40
 CHAIN_ID = 84532
-PUBLIC_RPC = "https://rpc.example.org"
 SIGNATURE = "0x5167"
 USER_REJECTED = 4001
 UNKNOWN_CHAIN = 4902
@@ -36,11 +35,10 @@ SIGN = """async () => {
 
 @dataclass
 class MainnetWallet:
-    """A wallet that knows only chain 1. It refuses to switch with the code `refusal` until a chain is `added`."""
+    """A wallet that is on chain 1. With an error code as its `refusal`, it does not switch."""
 
-    refusal: int = UNKNOWN_CHAIN
+    refusal: int | None = None
     chain: str = "0x1"
-    added: dict[str, list[str]] = field(default_factory=dict)
 
     def answer(self, method: str, params: str) -> str:
         result: Any = None
@@ -49,10 +47,8 @@ class MainnetWallet:
                 result = [ADDRESS]
             case "eth_chainId", _:
                 result = self.chain
-            case "wallet_addEthereumChain", [{"chainId": chain, "rpcUrls": urls}] if urls:
-                self.added[chain] = urls
             case "wallet_switchEthereumChain", [{"chainId": chain}]:
-                if chain not in self.added:
+                if self.refusal:
                     return json.dumps({"error": {"code": self.refusal, "message": "refused"}})
                 self.chain = chain
             case "eth_signTypedData_v4", _ if self.chain == hex(CHAIN_ID):
@@ -69,14 +65,12 @@ def browser() -> Iterator[Browser]:
 
 
 @contextlib.contextmanager
-def connected(
-    browser: Browser, wallet: MainnetWallet, *, script: str = ANNOUNCE + INJECT, public_rpc: str = PUBLIC_RPC
-) -> Iterator[Page]:
+def connected(browser: Browser, wallet: MainnetWallet, *, script: str = ANNOUNCE + INJECT) -> Iterator[Page]:
     """Open the page and tap its only button that connects a wallet."""
     client = MagicMock(address=ADDRESS, currency=HYDRA_TOKEN)
     client.deployment.chain_id = CHAIN_ID
     client.submissions.address = ADDRESS
-    api = DataApi(MagicMock(client=client, open_campaigns=dict), public_rpc)
+    api = DataApi(MagicMock(client=client, open_campaigns=dict))
     with (
         contextlib.closing(Background()) as background,
         background.entered(Gateway(api.routes()).running("127.0.0.1", 0)) as port,
@@ -92,24 +86,16 @@ def connected(
 
 
 @pytest.mark.parametrize("refusal", [UNKNOWN_CHAIN, INTERNAL_ERROR])
-def test_an_unknown_chain_is_added_with_the_published_url(browser: Browser, refusal: int) -> None:
-    wallet = MainnetWallet(refusal)
-    with connected(browser, wallet) as page:
-        assert page.evaluate(SIGN) == SIGNATURE
-    assert wallet.added == {hex(CHAIN_ID): [PUBLIC_RPC]}
-
-
-def test_without_a_published_url_the_visitor_learns_what_to_do(browser: Browser) -> None:
+def test_with_an_unknown_chain_the_visitor_learns_what_to_do(browser: Browser, refusal: int) -> None:
     remedy = f"ID {CHAIN_ID}. Add it in the wallet's settings"
-    with connected(browser, MainnetWallet(), public_rpc="") as page, pytest.raises(Error, match=remedy):
+    with connected(browser, MainnetWallet(refusal)) as page, pytest.raises(Error, match=remedy):
         page.evaluate(SIGN)
 
 
-def test_a_visitor_who_declines_to_switch_is_not_asked_to_add(browser: Browser) -> None:
+def test_a_visitor_who_declines_to_switch_is_not_told_to_add(browser: Browser) -> None:
     wallet = MainnetWallet(USER_REJECTED)
     with connected(browser, wallet) as page, pytest.raises(Error, match="User rejected"):
         page.evaluate(SIGN)
-    assert not wallet.added
 
 
 def test_a_wallet_that_does_not_announce_itself_stays_connected(browser: Browser) -> None:

@@ -12,7 +12,7 @@ from hydra_validator.scoring.rule import REASONS
 from scripts import page_words
 
 LICENSE = "You give it under the license {license}."
-NOT_SHOWN = {"Hydra submissions", "Ether", "Commit", "Redeem", "Revoke", "Chain ${id}"}
+NOT_SHOWN = {"Hydra submissions", "Commit", "Redeem", "Revoke"}
 
 
 def write(folder: Path, **fields: object) -> Path:

@@ -75,16 +75,10 @@ class WithdrawalQuery(msgspec.Struct):
 
 
 class DataApi:
-    """The routes under /data/.
+    """The routes under /data/. The `relayer` submits what visitors upload."""
 
-    Args:
-        relayer: Submits what visitors upload.
-        public_rpc: The URL with which a visitor's wallet adds the chain. The gateway's own may hold an API key.
-    """
-
-    def __init__(self, relayer: Relayer, public_rpc: str = "") -> None:
+    def __init__(self, relayer: Relayer) -> None:
         self._relayer = relayer
-        self._public_rpc = public_rpc
         self._drafts = TTLCache[str, UnsignedUpload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()  # of the subnets with requests in progress
         self._buffered: Counter[str] = Counter()
@@ -108,7 +102,6 @@ class DataApi:
         client = self._relayer.client
         chain = {
             "chain_id": client.deployment.chain_id,
-            "public_rpc": self._public_rpc,
             "registry": client.submissions.address,
             "currency": msgspec.to_builtins(client.currency),
         }

@@ -114,7 +114,7 @@ export function signerOf(chain, { account }) {
 }
 
 function createSigner(chain, connected) {
-  const { chain_id: chainId, public_rpc: publicRpc, registry } = chain;
+  const { chain_id: chainId, registry } = chain;
   const local = pageAccount();
   const address = connected?.address ?? local.address;
   const typed = (primaryType, types, message) => ({
@@ -125,7 +125,7 @@ function createSigner(chain, connected) {
   });
   const sign = async (message) => {
     if (!connected) return local.signTypedData(message);
-    await selectChain(connected.client, chainId, publicRpc);
+    await selectChain(connected.client, chainId);
     return viem.signTypedData(connected.client, { account: address, ...message });
   };
   return {
