@@ -1,4 +1,4 @@
-"""A training job's row in the overview, and its progress, curves, configuration and audits.
+"""A training job's row in the overview, and its progress, curves and audits.
 
 Pages count steps as users do. With local steps, each step on chain stands for `inner_steps` of them.
 """
@@ -78,18 +78,14 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
             "final": audited is final,
             "error": loaded.error,
             "settled": min(max(0, final.steps), terms.steps) * inner_steps,
+            "rate": spec and spec.audit_rate,
             "false_steps": [step * inner_steps for step in audited.false_steps[-MAX_FALSE_STEPS:]],
             "trainers": _trainers(view, number, head, audited),
         },
         "model": final.model[:128],
         "validation": _validation(curve),
         "outcome": describe_outcome(best_outcome or view.outcome_of(final.model)),
-        "configuration": {
-            "rate_wei": str(terms.rate_per_sample),
-            "stake_wei": str(terms.stake),
-            # A seed exceeds JavaScript's integers.
-            "spec": spec and spec.to_dict() | {"seed": str(spec.seed)},
-        },
+        "holds_out_data": spec and spec.validation_split > 0,
     }
 
 
@@ -247,8 +243,6 @@ def describe_outcome(outcome: Outcome | None) -> dict[str, Any] | None:
         return None
     fields = msgspec.structs.asdict(outcome) | {
         "sections": [section._asdict() for section in wording.sections(outcome)],
-        "job_options": wording.job_options(outcome),
-        "campaign_options": wording.campaign_options(outcome),
         "min_rows": MIN_ROWS,
         "verdicts": dict(Counter(str(each.change.verdict) for each in outcome.slices if each.change)),
     }

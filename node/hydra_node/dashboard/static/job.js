@@ -33,8 +33,7 @@ export function job(page) {
     part("curves", page.curves, () => curves(page));
     const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
     part("model", [hasCheckpoint, page.model, page.export], () => hasCheckpoint && model(page));
-    part("audits", [page.audits, page.configuration], () => audits(page.audits, page.configuration.spec));
-    part("configuration", page.configuration, () => configuration(page.configuration));
+    part("audits", page.audits, () => audits(page.audits));
   } else {
     part("model", page.groups, () => page.groups.length > 1 && groups(page.groups));
     part("audits", page.submissions, () => submissions(page));
@@ -130,7 +129,7 @@ function certification(auditRate) {
   return `Certified: signatures checked. Validators are paid to replay a secret ${percent(auditRate)} of the steps.`;
 }
 
-function audits({ final, error, false_steps: falseSteps, trainers, settled }, spec) {
+function audits({ final, error, false_steps: falseSteps, trainers, settled, rate }) {
   const line = (text, kind) => h("div", { class: kind }, text);
   const conduct = (who) => {
     if (who.offense) return line(`It ${who.offense}`, "bad");
@@ -152,34 +151,8 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled }, sp
     error && nothing(`The latest result is unavailable: ${error}`),
     falseSteps.length > 0 && h("p", { class: "bad" }, warning),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
-    spec && nothing(certification(spec.audit_rate)),
+    rate !== null && nothing(certification(rate)),
     nothing(`Pay is settled for ${count(settled)} steps.`),
-  );
-}
-
-function configuration({ spec, rate_wei: rate, stake_wei: stake }) {
-  const training = spec
-    ? [
-        ["optimizer", `${spec.optimizer.name}, learning rate ${spec.optimizer.lr}`],
-        ["global batch", count(spec.global_batch)],
-        ["local steps", spec.local?.steps],
-        ["codec", spec.codec],
-        ["first gradient", h("code", {}, spec.first_gradient)],
-        ["audit rate", percent(spec.audit_rate)],
-        ["validation split", percent(spec.validation_split)],
-        ["dataset", h("code", {}, spec.provenance?.dataset || spec.dataset)],
-      ]
-    : [];
-  return panel(
-    "Configuration",
-    facts(["pay per sample", amount(rate)], ["stake per trainer", amount(stake)], ...training),
-    spec &&
-      h(
-        "details",
-        { id: "spec" },
-        h("summary", {}, "Full spec"),
-        h("pre", {}, JSON.stringify(spec, null, 2).split(/(?<=\n)/)),
-      ),
   );
 }
 

@@ -23,12 +23,7 @@ export function outcome(results) {
     h("dl", { class: "numbers" }, tiles(results)),
     results.warnings.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     slices(results),
-    h(
-      "div",
-      { class: "closing" },
-      results.confusion && confusion(results.confusion),
-      h("div", {}, nextJob(results), nextCampaign(results)),
-    ),
+    results.confusion && confusion(results.confusion),
   );
 }
 
@@ -136,16 +131,4 @@ function confusion({ classes, counts }) {
     nothing("Each row is a true class, and each column a prediction."),
     h("div", { class: "confusion", "data-upright": classes.length > MAX_LEVEL_HEADINGS, tabindex: 0 }, matrix),
   );
-}
-
-function nextJob({ job_options: options }) {
-  if (!options) return null;
-  const advice = nothing("If the training data has few rows of the weakest group, try this in a job file:");
-  return h("div", {}, h("h3", {}, "Next job"), advice, h("code", { class: "options" }, options));
-}
-
-function nextCampaign({ campaign_options: options }) {
-  if (!options) return null;
-  const advice = nothing(["To buy what the model is weakest at, pass this to ", h("code", {}, "campaign create"), ":"]);
-  return h("div", {}, h("h3", {}, "Next campaign"), advice, h("code", { class: "options" }, options));
 }

@@ -23,9 +23,9 @@ export function validationMetric({ metric, value, step, is_latest: isLatest, bas
   };
 }
 
-function metricTile({ validation, configuration: { spec } }) {
+function metricTile({ validation, holds_out_data: holdsOutData }) {
   if (!validation) {
-    const reason = spec?.validation_split === 0 ? "no data is held out" : "not measured on this machine";
+    const reason = holdsOutData === false ? "no data is held out" : "not measured on this machine";
     return tile("Validation", "–", reason);
   }
   const { name, value, step, baseline } = validationMetric(validation);
