@@ -49,8 +49,7 @@ def respell_group(column: Column, value: Any) -> Any:
     """
     if column.role != "unused" or column.kind != "category" or value is None or value in column.indices:
         return value
-    alike = column.spellings.get(value.casefold(), [])
-    return alike[0] if len(alike) == 1 else value
+    return column.spellings.get(value.casefold(), value)
 
 
 def max_bytes(column: Column) -> int:

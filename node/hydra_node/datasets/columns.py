@@ -1,6 +1,7 @@
 """Named, typed dataset columns."""
 
 import math
+from collections import Counter
 from collections.abc import Sequence
 from enum import StrEnum
 from functools import cached_property
@@ -95,12 +96,10 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         return {name: index for index, name in enumerate(self.names)}
 
     @cached_property
-    def spellings(self) -> dict[str, list[str]]:
-        """The `names` that differ only in case, by their case-folded form."""
-        grouped: dict[str, list[str]] = {}
-        for name in self.names:
-            grouped.setdefault(name.casefold(), []).append(name)
-        return grouped
+    def spellings(self) -> dict[str, str]:
+        """Each of the `names` by its case-folded form, unless another name differs from it only in case."""
+        counts = Counter(name.casefold() for name in self.names)
+        return {name.casefold(): name for name in self.names if counts[name.casefold()] == 1}
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""
