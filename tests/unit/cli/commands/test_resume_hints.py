@@ -65,7 +65,9 @@ def test_interrupted_sponsor_gets_resume_hint(
         session.signer.escrow.job(7).ended_at = 0
         session.signer.escrow.job(7).started_at = 0
         session.signer.command = "hydra-node {} --wallet ada".format
-        waiting = asyncio.create_task(follow(session, MagicMock(), Output().report, 7, wait=True))
+        host = MagicMock()
+        host.node.admission = None  # a public chain, where anybody may read the rows
+        waiting = asyncio.create_task(follow(session, host, Output().report, 7, wait=True))
         await reached.wait()
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
