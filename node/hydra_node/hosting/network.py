@@ -323,10 +323,14 @@ class HostedNetwork:
 
     def _restore(self, file: Path) -> None:
         if self._folder.exists():
-            remedy = f"run: hydra-node host stop; then move {self._folder.path} away"
+            remedy = f"move {self._folder.path} away; if the network runs, first stop it with: hydra-node host stop"
             raise HydraError("this home already hosts a network", remedy=remedy)
         self._session.report(Busy("waiting for the backup to be unpacked"))
         backup.restore(file, self._folder)
+        self._session.note(
+            "warning: whoever you have removed since this backup is a member again, and revoked links work again; "
+            "see `hydra-node host status`, and repeat `hydra-node host remove`"
+        )
         if not self._session.has_wallet:
             self._session.note(
                 "warning: this home has no wallet, so you join as a new member. Your earlier jobs and credits belong "
