@@ -13,7 +13,7 @@ import requests
 
 from hydra_node import CampaignRequest, Client, HostedNetwork, HydraError, JobRequest, PaymentOptions, TrainingOptions
 from hydra_node.chain.abi.codec import encode_call
-from hydra_node.chain.bindings.events import BondSettled
+from hydra_node.chain.bindings.events import BondSettled, Revealed
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role, State
 from hydra_node.chain.finality import HOSTED_CHAIN
@@ -21,6 +21,7 @@ from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.hosting.members import MemberBook
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.roles.contributor.submit import new_opening
 from hydra_node.system import supervisor
 from tests.support import hosting
 from tests.support.chain.committee import CAMPAIGN, JOB, stranger_lot
@@ -117,6 +118,41 @@ def test_a_removal_closes_a_campaign_and_its_submissions_are_paid(
     chain.history.refresh()
     assert chain.escrow.claimed(number, ann.address) > 0
     assert chain.history.find(BondSettled, submission_id=submission.number, returned=True)
+
+
+def open_for_anybody(sponsor: Client, folder: Path) -> int:
+    reference = table(folder / "examples.csv", seed=1)
+    columns = ReadOptions(label="label")
+    request = CampaignRequest(reference=reference, columns=columns, reward=500, items=300, window=60, title=folder.name)
+    return sponsor.create_campaign(request).number
+
+
+def test_an_unrevealed_commitment_does_not_keep_a_quiet_chain_from_paying(
+    host: Hosted, eve: Client, ann: Client, tmp_path: Path
+) -> None:
+    """The round becomes due by time alone, without a block, and nobody but the validator is there to notice."""
+    number = open_for_anybody(host.owner, tmp_path)
+    ann.campaign(number).submit(table(tmp_path / "rows.csv", seed=2))
+    actions.commit_submission(eve.session.signer, number, stranger_lot(b"never revealed".ljust(32), 10))
+    host.owner.campaign(number).cancel()
+    chain = ann.session.reader
+    until(lambda: chain.escrow.claimed(number, ann.address))
+    assert chain.escrow.job(number).state == State.SETTLED
+
+
+def test_withdrawn_data_cannot_be_submitted_by_a_member_who_only_knows_its_name(
+    host: Hosted, eve: Client, ann: Client, tmp_path: Path
+) -> None:
+    number = open_for_anybody(host.owner, tmp_path)
+    ann.campaign(number).submit(table(tmp_path / "rows.csv", seed=2)).cancel()
+    chain = eve.session.signer
+    chain.history.refresh()
+    (public,) = chain.history.find(Revealed, job_id=number)
+    copy = new_opening(chain, number, eve.address, (public.items_root, public.item_count, public.cid), bytes(32))
+    copy.reveal(chain, actions.commit_submission(chain, number, stranger_lot(copy.commitment, copy.item_count)))
+    host.owner.campaign(number).cancel()
+    until(lambda: chain.escrow.job(number).ended_at)
+    assert chain.escrow.ledger(number).total == 0
 
 
 def test_a_removal_ends_a_job_pays_its_certified_steps_and_frees_the_stake(

@@ -78,7 +78,7 @@ class JobAgent:
         self._weights: dict[int, int] = {}  # by jury vote
         self._recomputed: dict[events.BallotCommitted, Ballot] = {}
         self._round_due: tuple[object, int] | None = None  # the events that it follows from, and a chain time
-        self._asked_at: dict[str, int] = {}  # the head at which each question was last put to the chain
+        self._asked_at: dict[str, tuple[int, int]] = {}  # the head and the time at which each question was last asked
         self._notified: set[str] = set()
         self._key_prefix = f"ballot-{self._client.deployment.fingerprint}-{self._job_id}-"
 
@@ -136,9 +136,10 @@ class JobAgent:
         return False
 
     def _is_first_time(self, question: str) -> bool:
-        """Return whether a question is new at this head. The chain's answer cannot change before the next block."""
-        is_new = self._asked_at.get(question) != self._history.head
-        self._asked_at[question] = self._history.head
+        """Return whether a question is new at this head and time. A hosted chain's time passes without blocks."""
+        moment = (self._history.head, self._watch.now)
+        is_new = self._asked_at.get(question) != moment
+        self._asked_at[question] = moment
         return is_new
 
     async def _follow(self) -> None:

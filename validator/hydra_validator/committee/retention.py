@@ -55,9 +55,11 @@ async def keep_from(host: Host, job_id: int, cid: Cid, account: str) -> None:
     On a hosted network, a member could otherwise obtain anybody's data by naming it. See `protocol.access`.
     """
     # The pin records the proof, so its giver may be offline when this validator restarts.
-    if not await asyncio.to_thread(tags.exists, host.store, f"{input_tag(job_id)}/{cid}", cid):
+    # It names the account, or one member's proof would serve another, who could resubmit data that was withdrawn.
+    tag = f"{input_tag(job_id)}/{cid}/{account}"
+    if not await asyncio.to_thread(tags.exists, host.store, tag, cid):
         await host.exchange.require_possession(account, cid)
-    await asyncio.to_thread(keep, host, job_id, cid)
+    await asyncio.to_thread(keep_as, host, tag, cid)
 
 
 def keep_as(host: Host, tag: str, cid: Cid) -> None:

@@ -67,7 +67,10 @@ def means_the_same(entry: OutboxEntry, history: EventStore) -> bool:
     else:
         return title in _OF_CREDITS
     later_rollbacks = [each for each in history.rollbacks if each.noticed_at > entry.created]
-    last_shared_block = min((each.kept_block for each in later_rollbacks), default=math.inf)
+    # An event store that has seen none of the lost blocks, or was rebuilt since, cannot tell where the chains part.
+    # Only a withdrawal is then repeated, since the contract lets it affect nothing but this account's own data.
+    unknown = math.inf if title in _OF_A_SUBMISSION else -1
+    last_shared_block = min((each.kept_block for each in later_rollbacks), default=unknown)
     return subject is not None and subject.block <= last_shared_block
 
 

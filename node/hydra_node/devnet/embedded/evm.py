@@ -22,7 +22,8 @@ from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
 from hydra_node.system.logs import log_refusal
 
-BASE_FEE = 7  # wei; EIP-1559 leaves this value unchanged while blocks are at most half full
+BASE_FEE = 7
+"""In wei, in every block. If full blocks raised it, a member could price everybody out of a hosted chain for good."""
 COINBASE = Address(bytes(12) + b"embedded")
 _CHAIN_ID_KEY = b"hydra:chain-id"
 
@@ -38,8 +39,16 @@ class SealedBlock:
     receipts: Sequence[ReceiptAPI]
 
 
-class _SharedTimestampVM(PragueVM):
-    """Ethereum's rules, except that the producer may give a block its parent's timestamp, as on some rollups."""
+class _FixedFeeVM(PragueVM):
+    """Ethereum's rules, except that the base fee does not follow demand."""
+
+    @classmethod
+    def validate_gas(cls, header: BlockHeaderAPI, parent_header: BlockHeaderAPI) -> None:
+        """Accept any header, since `EvmChain.build` gives each the same base fee and gas limit."""
+
+
+class _SharedTimestampVM(_FixedFeeVM):
+    """The same rules, except that the producer may give a block its parent's timestamp, as on some rollups."""
 
     @classmethod
     def validate_header(cls, header: BlockHeaderAPI, parent_header: BlockHeaderAPI) -> None:
@@ -75,7 +84,7 @@ class EvmChain:
 
         With `shares_timestamps`, a block may have the timestamp of its parent.
         """
-        vm = _SharedTimestampVM if shares_timestamps else PragueVM
+        vm = _SharedTimestampVM if shares_timestamps else _FixedFeeVM
         rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, vm),), chain_id=chain_id)
         if _CHAIN_ID_KEY not in database:
             header = {"difficulty": 0, "gas_limit": GAS_LIMIT, "timestamp": timestamp, "base_fee_per_gas": BASE_FEE}
@@ -135,7 +144,7 @@ class EvmChain:
             coinbase=COINBASE,
             mix_hash=keccak(self.head.hash),  # PREVRANDAO
             parent_beacon_block_root=ZERO_HASH32,
-        )
+        ).copy(base_fee_per_gas=BASE_FEE)
         vm = self._chain.get_vm(header)
         deadline = time.monotonic() + budget
         tried: set[bytes] = set()

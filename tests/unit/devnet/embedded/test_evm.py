@@ -134,6 +134,14 @@ def test_the_base_fee_stays_low_and_empty_blocks_do_not_move_it(chain: EvmChain,
         assert chain.head.base_fee_per_gas == 7
 
 
+def test_full_blocks_do_not_raise_the_base_fee(chain: EvmChain, alice: LocalAccount) -> None:
+    for nonce in range(3):
+        burning = signed(chain, alice, nonce, to=b"", data=b"\xfe", gas=29_000_000)  # an invalid opcode uses all gas
+        chain.build([burning], START + 1 + nonce, budget=5)
+        assert chain.head.gas_used == 29_000_000
+        assert chain.head.base_fee_per_gas == 7
+
+
 def test_prevrandao_differs_per_block(chain: EvmChain, alice: LocalAccount) -> None:
     contract = deployed(chain, alice, RANDAO)
     seen = set()
