@@ -26,7 +26,7 @@ def test_a_job_beyond_the_memory_limit_is_refused(monkeypatch: pytest.MonkeyPatc
     program = digits_program()
     needed = 50_000_000 + profiler.state_bytes(program.spec) + profiler.working_bytes(program)
     assert profiler.measure(profiler.build_model_within_memory(program, "cpu", needed), DATA) > 0
-    with pytest.raises(InsufficientMemoryError, match="memory-limit"):
+    with pytest.raises(InsufficientMemoryError, match="memory_limit"):
         profiler.build_model_within_memory(program, "cpu", needed - 1)
 
 
