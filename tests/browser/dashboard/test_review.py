@@ -96,7 +96,7 @@ def test_decisions_outlast_the_page(page: Page) -> None:
     flagged.get_by_text("Show the content").click()
     expect(page.get_by_text(REQUESTS[1][0])).to_be_visible()
     flagged.get_by_role("button", name="Keep").click()
-    expect(flagged).to_contain_text("kept")
+    expect(flagged).to_have_attribute("data-state", "kept")
 
     page.get_by_role("link", name="All submissions").click()
     page.locator("tr", has_text="No. 2").get_by_role("button", name="Drop all").click()

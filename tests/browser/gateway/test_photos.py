@@ -171,7 +171,7 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
 
 def test_a_phone_sees_examples_and_keeps_photos_that_the_gateway_loses(world: World) -> None:
     photos = deal_photos(world.folder / "photos")
-    references = dict.fromkeys(["Groceries"], world.folder / "photos")
+    references = dict.fromkeys(["Fruit", "Groceries"], world.folder / "photos")
     world.fund("sponsor", "validator", "gateway")
     client = world.client("gateway")
     with (
