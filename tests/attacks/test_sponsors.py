@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock
 
 import pytest
 
@@ -101,6 +100,6 @@ HOSTILE_TERMS: dict[str, tuple[dict[str, Any], str]] = {
 async def test_terms_that_would_leave_work_unpaid_are_declined(world: World, name: str) -> None:
     terms, reason = HOSTILE_TERMS[name]
     async with audited_job(world, {}, **terms) as job:
-        judge = TrainingJudge(Services(Watch(job.sponsor, quiet), job.host, MagicMock(), quiet), job.job.job_id)
+        judge = TrainingJudge(Services(Watch(job.sponsor, quiet), job.host, quiet), job.job.job_id)
         with pytest.raises(UnsuitableJobError, match=reason):
             await judge.assess()

@@ -212,7 +212,8 @@ def test_a_night_in_which_nobody_reaches_the_host_loses_nothing(switch: Switch, 
         (bond,) = eventually(lambda: fresh(chain).find(BondSettled), "settled bond")
         assert bond.returned
         eventually(lambda: chain.escrow.claimed(campaign, bob.address), "pay for the data")
-        eventually(lambda: not chain.stakes.account_of(Role.TRAINER, ann.address).allocated, "released stake")
+        patience = chain.escrow.job(job.number).notice_seconds + 300  # the stake is held until the notice has ended
+        eventually(lambda: not chain.stakes.account_of(Role.TRAINER, ann.address).allocated, "free stake", patience)
         assert chain.escrow.job(job.number).state == State.SETTLED and not fresh(chain).find(TrainerBanned)
         assert chain.stakes.stake_of(Role.TRAINER, ann.address) == stake
         ledger = chain.escrow.ledger(job.number)

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock
 
 import numpy as np
 import pytest
@@ -137,7 +136,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
         proposal, watch = proposal_of(job.sponsor.history, proposed), Watch(job.sponsor, quiet)
         async with Host.start(world.folder / "juror", bootstrap=[str(job.host.address)]) as host:
             store: Any = FlakyStore(host.ipfs)
-            judge = TrainingJudge(Services(watch, replace(host, ipfs=store), MagicMock(), quiet), job.job.job_id)
+            judge = TrainingJudge(Services(watch, replace(host, ipfs=store), quiet), job.job.job_id)
             ballot = None
             while ballot is None:
                 try:
@@ -146,7 +145,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
                     assert "injected" in str(error)
             assert ballot == job.sponsor.history.find(BallotRevealed)[-1].ballot
 
-            judge = TrainingJudge(Services(watch, host, MagicMock(), quiet), job.job.job_id)
+            judge = TrainingJudge(Services(watch, host, quiet), job.job.job_id)
             false = replace(proposal, result=replace(proposal.result, total=1))
             assert [await judge.check(each, 1) for each in (proposal, false)] == [Opinion.HOLDS, Opinion.FALSE]
             assert (await judge.ballot(proposal.inputs, false)).fault
@@ -180,7 +179,7 @@ async def test_work_is_paid_and_cheats_are_slashed_after_the_committee_and_the_j
 
 
 def judge_of(job: AuditedJob) -> TrainingJudge:
-    return TrainingJudge(Services(Watch(job.sponsor, quiet), job.host, MagicMock(), quiet), job.job.job_id)
+    return TrainingJudge(Services(Watch(job.sponsor, quiet), job.host, quiet), job.job.job_id)
 
 
 async def test_a_job_with_an_invalid_sample_is_declined(world: World) -> None:

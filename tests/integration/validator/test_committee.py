@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -129,7 +129,7 @@ class Scenario:
         watch, secrets = Watch(client, report), SecretStore(self.world.folder / client.address)
         folder = self.world.folder / "hosts" / client.address
         host: Any = SimpleNamespace(directory=folder, store=BlockStore(folder / "store"))
-        services = Services(watch, host, cast(Any, None), report)
+        services = Services(watch, host, report)
         async with asyncio.TaskGroup() as group:
             polling = group.create_task(watch.run())
             await watch.next_update()

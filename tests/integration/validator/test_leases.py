@@ -30,7 +30,7 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 async def maintain(client: ChainClient) -> None:
     watch = Watch(client, quiet)
-    await race(watch.run(), funds.maintain_weights(Services(watch, cast(Any, None), cast(Any, None), quiet)))
+    await race(watch.run(), funds.maintain_weights(Services(watch, cast(Any, None), quiet)))
 
 
 async def test_only_an_absent_validator_lapses_and_it_can_return(world: World) -> None:
