@@ -1,4 +1,4 @@
-"""The compute protocol over real sockets: authentication, limits and receipts."""
+"""The compute protocol over real sockets: authentication, limits and pay."""
 
 import asyncio
 import threading
@@ -10,9 +10,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from harness.scripted_browsers import GATEWAY, JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
+from harness.scripted_browsers import JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
 from harness.virtual_phones import invite
-from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.gateway.compute import routes
@@ -56,18 +55,16 @@ def browser(number: int = 1) -> ScriptedBrowser:
     return ScriptedBrowser(number, FlatModel.of(job_program()))
 
 
-async def test_an_invited_browser_is_paid_and_gets_a_signed_receipt(scene: Scene) -> None:
+async def test_an_invited_browser_is_paid(scene: Scene) -> None:
     phone, ledger, at = scene.invited(), scene.gateway.ledger, (scene.http, scene.gateway.url)
     async with in_background(phone.work(await phone.connect(*at))):
         await scene.train_until(lambda: ledger.books()[JOB_ID].delegated)
     ledger.close_job(JOB_ID, 1, 1000 * RATE)
 
     account = await phone.account(*at)
-    wage, receipt = account["samples"] * RATE * 9 // 10, account["receipt"]
+    wage = account["samples"] * RATE * 9 // 10
     assert int(account["sending_wei"]) == wage > 0
-    assert receipt["text"].endswith(f"{phone.address}:{wage}")
-    assert recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:])) == GATEWAY.address
-    assert (await browser(2).account(*at))["receipt"] is None
+    assert (await browser(2).account(*at))["sending_wei"] == "0"
 
 
 async def test_a_stranger_is_told_to_ask_for_an_invitation(scene: Scene) -> None:
