@@ -191,7 +191,7 @@ class MemberApi:
 
 
 def check_flat(raw: bytes) -> None:
-    """Raise RefusalError unless an encoded transaction is a short list whose own lists are empty.
+    """Raise RefusalError if an RLP-encoded transaction has an access list, or more fields than any known type.
 
     Decoding RLP takes seconds for each megabyte of small or nested items. Only an access list can hold those, and no
     client of Hydra sends one. This function reads nothing but the lengths of the fields.

@@ -53,7 +53,7 @@ class Cause(Enum):
     FULL_DISK = auto()
     CHAIN = auto()
     PEERS = auto()
-    """No peer that is online has the content."""
+    """The work needs a file that none of the peers that are online can provide."""
     CONTENTION = auto()
     """A lock or a database is busy or being rebuilt, or another machine with the same wallet has taken a nonce."""
 

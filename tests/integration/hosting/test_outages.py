@@ -197,8 +197,7 @@ def test_a_night_in_which_nobody_reaches_the_host_loses_nothing(switch: Switch, 
         is_cut_off.touch()
         evening = chain_time(chain.rpc)
         let_hours_pass(host, 12)
-        seatings = lambda: fresh(chain).find(Seated, job_id=job.number)  # noqa: E731
-        eventually(lambda: not seatings()[-1].trainers, "loss of the absent trainer's seat")
+        eventually(lambda: not fresh(chain).find(Seated, job_id=job.number)[-1].trainers, "loss of the trainer's seat")
         assert chain_time(chain.rpc) > evening + 12 * HOUR and not chain.history.find(Revealed)
         certified = head_of(chain.history, job.number).step
 

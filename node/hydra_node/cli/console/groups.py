@@ -116,7 +116,10 @@ def _flags_of(hint: Any) -> FlagsOf | None:
 
 
 def _request_flags(function: Callable[..., Any]) -> FlagsOf:
-    """Return the flags of a command's parameter `request`. For a command without one, return flags without a file."""
+    """Return the command-line options that the type of a command function's `request` parameter declares.
+
+    A command without that parameter reads no job file, and gets only the options that control its output.
+    """
     return _flags_of(get_type_hints(function, include_extras=True).get("request")) or _OUTPUT
 
 

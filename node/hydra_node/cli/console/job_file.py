@@ -136,7 +136,7 @@ def _read(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def _parse(option: Option, value: Any) -> Any:
-    """Return the value of a key, checked as if it had been typed after a flag. Raises HydraError."""
+    """Parse one value of a job file by the rules for command-line flags. Raises HydraError if it is invalid."""
     if option.kind is bool:
         if not isinstance(value, bool):
             raise HydraError(f"invalid {option.flag}", expected="true or false")

@@ -571,7 +571,7 @@ class Relayer:
         self._progress[each.id] = _Progress(published=True, paid=True)
 
     def _erase(self, each: Relayed) -> None:
-        """Delete a submission's data, unless another submission has the same."""
+        """Delete a submission's file from the block store, unless another live submission has the same CID."""
         with self._admission:
             sharing = [other for other in self.submissions.values() if other.cid == each.cid and other.id != each.id]
             if all(self._stage(other) in _LOST for other in sharing):

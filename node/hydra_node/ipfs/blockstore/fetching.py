@@ -187,7 +187,10 @@ class FetchingReader:
 
 
 async def feed_block(walk: unixfs.FileWalk, block: bytes) -> bytes:
-    """Call `walk.feed` from an event loop, without decoding a node there."""
+    """Pass the next block of a UnixFS file to the file's reader, and return the content that the block holds.
+
+    A block with links is decoded in a worker thread, so that a hostile one cannot stall the event loop.
+    """
     is_leaf = walk.wanted is not None and walk.wanted.codec is Multicodec.RAW
     return walk.feed(block) if is_leaf else await to_decoding_thread(walk.feed, block)
 

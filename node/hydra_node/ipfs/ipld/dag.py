@@ -83,7 +83,7 @@ def decode(data: bytes, max_values: int = MAX_VALUES) -> Node:
 
 
 def decode_with_links(data: bytes) -> tuple[Node, list[Cid]]:
-    """Like `decode`, and also return the node's CIDs in order of appearance."""
+    """Decode canonical dag-cbor, and return its value and the CIDs that it links to. Raises MalformedNodeError."""
     reader = _Reader(data, MAX_VALUES)
     return reader.read_node(), reader.links
 

@@ -81,7 +81,7 @@ class CampaignRequest(ScoringOptions):
     bond: Amount = ""
     """Deposit for a submission. Default: 2 tokens (testnet: 0.2)."""
     commit_seconds: Annotated[int | None, Meta(ge=1), COMMON] = None
-    """For how long contributors can submit. Canceling the campaign closes it sooner. Default: an hour, or a week on
+    """The seconds for which a campaign accepts data, unless it is canceled sooner. Default: an hour, or a week on
     a hosted network."""
     window: Annotated[int | None, Meta(ge=1)] = None
     """Seconds per phase of the validators' vote. Default: by the campaign's size."""
