@@ -31,7 +31,7 @@ from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Result
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.spec import TrainingSpec, parse_published
-from hydra_node.datasets import items, parquet
+from hydra_node.datasets import cells, items, parquet
 from hydra_node.datasets.campaign_manifest import load_reference
 from hydra_node.datasets.columns import Column, to_node
 from hydra_node.errors import HydraError
@@ -52,6 +52,7 @@ from hydra_validator.scoring import report
 _DIRECTORY = b"\x08\x01"  # the UnixFS message of a directory
 _NAMES = ["".join(letters) for letters in itertools.product(string.ascii_letters, repeat=3)][:100_000]
 _NUMBER = Column("x", "number")
+_TOOLS = Column("tools", "text", "tools", shape=(2_000_000,))
 _LABEL = Column("y", "category", "label", names=tuple(_NAMES))
 
 
@@ -335,10 +336,10 @@ async def _policies(attack: _Attack) -> None:
 @_case("prompts")
 async def _prompts(attack: _Attack) -> None:
     answer = Column("answer", "text", "completion", shape=(9,))
-    conversation = [{"role": "user", "content": ""}] * 65_000
+    conversation = [{"role": "user", "content": ""}] * (cells.MAX_JSON_VALUES // 3)
     for column, values in (
         (Column("x", "text", "prompt", shape=(3,)), _NAMES),
-        (Column("x", "messages", "prompt", shape=(2_000_000,)), [conversation]),
+        (Column("x", "messages", "prompt", shape=(2_000_000,)), [conversation] * 4),
     ):
         cid = attack.file(items.pack([items.encode([column], {"x": value}) for value in values]))
         policy = _policy(column, answer, prompts=PostedPrompts(columns=("x",), cid=str(cid), count=len(values)))
@@ -349,6 +350,8 @@ async def _prompts(attack: _Attack) -> None:
 async def _examples(attack: _Attack) -> None:
     for columns, packed, _ in _dense_payloads():
         await attack.send(attack.in_thread(examples.read_examples, str(attack.file(packed)), RowView(columns)))
+    crowded = str(attack.file(_crowded_payload()))
+    await attack.send(attack.in_thread(examples.read_examples, crowded, RowView((_NUMBER, _TOOLS))), "commas")
 
 
 @_case("dataset: items of a campaign, each value counted as at least 32 bytes")
@@ -356,20 +359,30 @@ async def _items(attack: _Attack) -> None:
     for columns, packed, values in _dense_payloads():
         read = attack.in_thread(load_reference, columns, attack.file(packed))
         await attack.send(read, size=max(len(packed), 32 * values))
+    await attack.send(attack.in_thread(load_reference, (_NUMBER, _TOOLS), attack.file(_crowded_payload())), "commas")
 
 
 @_case("page: rows of an upload, each value counted as at least 32 bytes")
 async def _uploads(attack: _Attack) -> None:
-    for columns, cells in (
+    for columns, values in (
         ([Column("x", "text", shape=(1,)), _LABEL], {"x": "", "y": _NAMES[-1]}),
         ([_NUMBER, Column("group", "category", "unused", tuple(_NAMES), (9,))], {"group": "other"}),
         ([Column(name, "number") for name in _NAMES[:100]], {}),
     ):
         policy = _policy(*columns, max_items=4096)
-        row = items.encode(columns, cells)
+        row = items.encode(columns, values)
         body = bytearray((uploads.HEADER.pack(0, len(row)) + row) * uploads.max_items(policy))
         size = max(len(body), 32 * len(columns) * uploads.max_items(policy))
         await attack.send(partial(asyncio.to_thread, uploads.parse, policy, body), size=size)
+
+
+def _empty_tools(count: int) -> str:
+    return "[" + ",".join(["{}"] * count) + "]"
+
+
+def _crowded_payload() -> bytes:
+    """Return a payload for `_NUMBER` and `_TOOLS` with as many tools as fit, which are too many to be parsed."""
+    return items.pack([items.join([None, _empty_tools(600_000).encode()])])
 
 
 def _dense_payloads() -> Iterator[tuple[tuple[Column, ...], bytes, int]]:
@@ -383,10 +396,8 @@ def _dense_payloads() -> Iterator[tuple[tuple[Column, ...], bytes, int]]:
         ([Column("x", "category", shape=(9,))], [{"x": name} for name in _NAMES]),
         ([Column("x", "category", shape=(2_000_000,))], [{"x": "\u0316" * 900_000}]),
         ([Column("x", "array", shape=(1,), dtype="float32")], [{"x": np.zeros(1, np.float32)}] * 50_000),
-        (
-            [_NUMBER, Column("tools", "text", "tools", shape=(2_000_000,))],
-            [{"tools": "[" + ",".join(["{}"] * 600_000) + "]"}],
-        ),
+        ([_NUMBER, _TOOLS], [{"tools": _empty_tools(cells.MAX_JSON_VALUES // 2)}] * 24),
+        ([_NUMBER, _TOOLS], [{"tools": json.dumps([dict.fromkeys(_NAMES[: cells.MAX_JSON_VALUES - 2], 0)])}] * 3),
         ([Column(name, "number") for name in _NAMES[:10_000]], [{}] * 30),
     ]
     for columns, rows in tables:

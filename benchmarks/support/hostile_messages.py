@@ -275,6 +275,8 @@ def json_requests() -> list[bytes]:
     size = jsonrpc.MAX_BODY_BYTES - 100
     keys = b",".join(b'"%x":[]' % number for number in range(size // 11))
     params = [json_list(item, size) for item in (b"[]", b"{}", b"0", b'{"":[]}')] + [b"[" * size, b"[{%s}]" % keys]
+    most = jsonrpc.MAX_JSON_VALUES - 100
+    params.append(json_list(b'{"":[]}', most // 3 * 8))  # few enough values to be parsed
     as_params = [b'{"method":"eth_call","params":%s}' % each for each in params]
     return [*as_params, b'{"method":"x","id":%s}' % params[0], json_list(b'{"method":"x"}', size)]
 

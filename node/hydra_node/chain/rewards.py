@@ -49,7 +49,7 @@ class _PublishedLeaf(msgspec.Struct):
 
 
 class _Published(msgspec.Struct):
-    leaves: Annotated[list[_PublishedLeaf], msgspec.Meta(max_length=MAX_LEAVES)]
+    leaves: Annotated[list[object], msgspec.Meta(max_length=MAX_LEAVES)]
 
 
 def leaf(job_id: int, account: str, cumulative: int, evidence: bytes) -> bytes:
@@ -122,7 +122,9 @@ class RewardTree:
     def from_document(cls, job_id: int, document: object, root: bytes) -> RewardTree:
         """Rebuild the tree from a published document and verify it against `root`. Raises `InvalidRewardsError`."""
         try:
-            leaves = msgspec.convert(document, _Published, builtin_types=[bytes]).leaves
+            published = msgspec.convert(document, _Published)
+            # One leaf at a time, because no other thread runs while msgspec matches patterns.
+            leaves = [msgspec.convert(each, _PublishedLeaf, builtin_types=[bytes]) for each in published.leaves]
         except msgspec.ValidationError as error:
             raise InvalidRewardsError(f"the rewards document is malformed ({error})") from None
         tree = cls(job_id, [Reward(each.account.lower(), int(each.cumulative), each.evidence) for each in leaves])

@@ -47,6 +47,12 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     flagged: Annotated[int, Meta(ge=0)] = 0
     submitted: Annotated[int, Meta(ge=0, le=items.MAX_ITEMS)] = 0
 
+    def __post_init__(self) -> None:
+        # Checking each entry in Python as soon as msgspec has built it also lets other threads run between two entries.
+        if list(self.accepted) != sorted(set(self.accepted)) or len(self.scores) != len(self.accepted):
+            expected = "ascending items, each with a score"
+            raise MalformedManifestError(f"invalid entry of submission {self.submission}", expected=expected)
+
 
 class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The sponsor's own examples: a `payload` of `count` items.
@@ -134,10 +140,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             raise MalformedManifestError(f"manifest: {error}") from error
         if len({entry.submission for entry in manifest.entries}) != len(manifest.entries):
             raise MalformedManifestError("a submission appears twice")
-        for entry in manifest.entries:
-            if list(entry.accepted) != sorted(set(entry.accepted)) or len(entry.scores) != len(entry.accepted):
-                expected = "ascending items, each with a score"
-                raise MalformedManifestError(f"invalid entry of submission {entry.submission}", expected=expected)
         return manifest
 
 

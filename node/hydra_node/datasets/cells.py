@@ -8,6 +8,8 @@
     audio       int16 samples at 16 kHz
     words, categories, tags, messages      a JSON list without whitespace
 
+A list, and the JSON text of a conversation's tools, has at most `MAX_JSON_VALUES` commas and opening brackets.
+
 Categories are spelled out, because a campaign cannot list them in advance: the people whom its reference set lacks
 bring new ones. Only labels must be among their column's `names`. Photos and recordings are not compressed, so no
 stranger's bytes reach a media decoder.
@@ -27,7 +29,10 @@ from numpy.typing import NDArray
 from hydra_node.datasets import audio, dates, unicode
 from hydra_node.datasets.columns import ChatMessage, Column, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, TooLongError
+from hydra_node.system.schema import count_json_values
 
+MAX_JSON_VALUES = 50_000
+"""The most values in a cell that holds JSON, as `count_json_values` counts them."""
 _NUMBER = struct.Struct("<d")
 _SIDES = struct.Struct("<HH")
 _SAMPLE_BYTES = 2
@@ -117,7 +122,7 @@ def parse(column: Column, cell: bytes) -> Any:
     # Parsed JSON takes many times its size in memory.
     if len(cell) > column.shape[0]:
         raise ValueError("the list is too long")
-    return msgspec.json.decode(cell, type=list[ChatMessage] if column.kind == "messages" else list[str])
+    return msgspec.json.decode(_bounded(cell), type=list[ChatMessage] if column.kind == "messages" else list[str])
 
 
 def _encode_number(column: Column, number: float) -> bytes:
@@ -167,7 +172,7 @@ def _encode_string(column: Column, text: str) -> bytes:
     if "\0" in text:
         raise ValueError("the text has the control character U+0000")
     if column.role == "tools" and text:
-        _check_depth(msgspec.json.decode(text, type=list[dict[str, Any]]))
+        _check_depth(msgspec.json.decode(_bounded(text.encode()), type=list[dict[str, Any]]))
     return text.encode()
 
 
@@ -188,7 +193,14 @@ def _encode_list(column: Column, entries: Sequence[Any]) -> bytes:
             raise ValueError(f"{unknown[0][:60]!r} is not one of {abbreviate(column.names)}")
         if column.kind == "categories":
             entries = sorted(given, key=column.indices.__getitem__)
-    return msgspec.json.encode(entries)
+    return _bounded(msgspec.json.encode(entries))
+
+
+def _bounded(json: bytes) -> bytes:
+    """Return JSON as it is. Raises ValueError if parsing it would keep other threads waiting for too long."""
+    if count_json_values(json) > MAX_JSON_VALUES:
+        raise ValueError(f"the JSON has more than {MAX_JSON_VALUES:,} commas and opening brackets")
+    return json
 
 
 def _check_conversation(column: Column, messages: Sequence[ChatMessage]) -> None:

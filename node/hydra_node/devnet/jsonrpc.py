@@ -20,9 +20,12 @@ from aiohttp.typedefs import Handler
 from eth_typing import Address as AddressBytes
 
 from hydra_node.system.logs import log_refusal
+from hydra_node.system.schema import count_json_values
 
 MAX_BODY_BYTES = 512 << 10
 MAX_DATA_BYTES = 128 << 10
+MAX_JSON_VALUES = 10_000
+"""The most values in a request, which is parsed in the event loop. A query for logs has about 100."""
 FAILED = -32000
 INVALID_REQUEST = -32600
 METHOD_NOT_FOUND = -32601
@@ -156,6 +159,8 @@ async def respond(methods: Mapping[str, Callable[..., Any]], body: bytes) -> byt
 
 
 def _parse(body: bytes) -> _Request:
+    if count_json_values(body) > MAX_JSON_VALUES:
+        raise RefusalError(f"invalid request: it exceeds {MAX_JSON_VALUES} values", INVALID_REQUEST)
     try:
         return msgspec.json.decode(body, type=_Request)
     except msgspec.ValidationError as error:

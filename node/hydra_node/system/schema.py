@@ -83,6 +83,14 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return json.dumps(self.to_dict(), sort_keys=True, separators=(",", ":")).encode()
 
 
+def count_json_values(data: bytes) -> int:
+    """Return an upper bound on the values inside JSON, without parsing it. Commas and brackets in strings count too.
+
+    No other thread runs while a parser builds values, and each takes many times its size in memory.
+    """
+    return sum(data.count(separator) for separator in (b",", b"[", b"{"))
+
+
 @functools.cache
 def _fields_only(kind: type[Document]) -> type[msgspec.Struct]:
     """Return a struct with the same fields and no `__post_init__`, which would recurse."""

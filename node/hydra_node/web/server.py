@@ -31,6 +31,7 @@ MAX_BODY_BYTES = 4096
 """Limit of `request.read()`. A handler that takes more reads `request.content` and sets its own limit."""
 IDLE_SECONDS = 20.0
 """Time for a TLS handshake, and for each request's headers."""
+_READ_BYTES = 2**16
 _TYPES: Final = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css",
@@ -68,6 +69,26 @@ def client_subnet(request: web.Request) -> str:
     if request.app[_BEHIND_PROXY] and forwarded:
         address = forwarded[-1].rpartition(",")[2].strip()  # the client writes all entries but the proxy's
     return subnet_of(address)
+
+
+class _ShortReads(asyncio.BufferedProtocol):
+    """Passes a connection's bytes to aiohttp in reads of at most `_READ_BYTES`, and all its other events unchanged.
+
+    aiohttp and a handler work through a whole read before any other task runs. An event loop reads 256 kB at once,
+    which takes them a tenth of a second if the body comes in chunks of one byte.
+    """
+
+    def __init__(self, handler: web.RequestHandler) -> None:
+        self._handler = handler
+        self._buffer = memoryview(bytearray(_READ_BYTES))
+        for event in ("connection_made", "connection_lost", "eof_received", "pause_writing", "resume_writing"):
+            setattr(self, event, getattr(handler, event))
+
+    def get_buffer(self, _sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._handler.data_received(bytes(self._buffer[:nbytes]))
 
 
 class WebServer:
@@ -121,6 +142,7 @@ class WebServer:
             shutdown_timeout=0.5,
             keepalive_timeout=IDLE_SECONDS,
             auto_decompress=False,
+            read_bufsize=_READ_BYTES,
         )
         tasks = TaskOwner()
         with listener:
@@ -160,9 +182,10 @@ class WebServer:
         """Hand a connection to aiohttp, which would wait for its first request without a limit."""
         loop = asyncio.get_running_loop()
         timeout = IDLE_SECONDS if tls else None
+        protocol = _ShortReads(handler)
         self._silent.add(handler)
         try:
-            await loop.connect_accepted_socket(lambda: handler, client, ssl=tls, ssl_handshake_timeout=timeout)
+            await loop.connect_accepted_socket(lambda: protocol, client, ssl=tls, ssl_handshake_timeout=timeout)
         except OSError as error:
             log.debug("handshake failed: %s", error)
         loop.call_later(IDLE_SECONDS, self._close_if_silent, handler)

@@ -87,6 +87,7 @@ def test_the_bytes_are_those_that_other_clients_write():
         ("chat", b'[{"role":"assistant","content":"","hidden":1}]', "canonical"),
         ("chat", b'[{"role":"assistant","content":"","tool_calls":[{"type":"","function":{}}]}]', "lacks its name"),
         ("tools", b"not JSON", "column 'tools'"),
+        ("tools", b"[" + b"{}," * 25_000 + b"{}]", "more than 50,000 commas"),
         *[("tools", b'[{"a":' + b"[" * depth + b"]" * depth + b"}]", "column 'tools'") for depth in (40, 40_000)],
     ],
     ids=lambda value: repr(value)[:20],
@@ -127,6 +128,16 @@ def test_malformed_payloads_are_rejected_with_the_reason(data, reason, monkeypat
     monkeypatch.setattr(items, "MAX_PAYLOAD_BYTES", 1000)
     with pytest.raises(MalformedSubmissionError, match=reason):
         items.unpack(data, max_items=10)
+
+
+def test_a_list_with_too_many_values_is_neither_written_nor_parsed():
+    columns = [Column("words", "words", shape=(1_000_000,))]
+    longest = {"words": ["a"] * 50_000}
+    assert items.decode(columns, items.encode(columns, longest)) == longest
+    with pytest.raises(InvalidDataError, match="more than 50,000"):
+        items.encode(columns, {"words": ["a"] * 50_001})
+    with pytest.raises(InvalidDataError, match="more than 50,000"):
+        items.parse(columns, items.join([b"[" + b'"a",' * 50_000 + b'"a"]']))
 
 
 def test_a_small_payload_cannot_become_a_huge_object():

@@ -9,6 +9,7 @@ import hashlib
 import itertools
 import json
 import ssl
+from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -75,6 +76,32 @@ async def serving(policy: CampaignPolicy = POLICY, **options: Any) -> AsyncItera
 async def status(request: Any) -> int:
     async with request as response:
         return response.status
+
+
+async def test_other_tasks_run_while_a_body_of_tiny_chunks_is_read() -> None:
+    turns = 0
+    bytes_by_turn = Counter[int]()
+
+    async def count_turns() -> None:
+        nonlocal turns
+        while True:
+            turns += 1
+            await asyncio.sleep(0)
+
+    async def read(request: web.Request) -> web.Response:
+        async for part in request.content.iter_any():
+            bytes_by_turn[turns] += len(part)
+        return web.Response()
+
+    head = b"POST / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
+    gateway = server.Gateway([web.post("/", read)])
+    async with gateway.running("127.0.0.1", 0) as port, tasks.in_background(count_turns()), asyncio.timeout(30):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(head + 100_000 * b"1\r\nx\r\n" + b"0\r\n\r\n")
+        assert b" 200 OK" in await reader.read()
+        writer.close()
+    assert bytes_by_turn.total() == 100_000
+    assert max(bytes_by_turn.values()) < 20_000
 
 
 @pytest.mark.parametrize(

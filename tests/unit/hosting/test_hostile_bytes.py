@@ -42,6 +42,15 @@ async def test_a_request_of_an_unknown_shape_reaches_no_method(fields: dict[str,
     assert "invalid" in json.loads(response)["error"]["message"]
 
 
+async def test_a_request_with_too_many_values_reaches_no_method() -> None:
+    async def call(message: SimulatedCall) -> str:
+        return "called"
+
+    params = [{"to": ADDRESS, "unread": [""] * jsonrpc.MAX_JSON_VALUES}]
+    response = await jsonrpc.respond({"call": call}, msgspec.json.encode({"method": "call", "params": params}))
+    assert "exceeds" in json.loads(response)["error"]["message"]
+
+
 def test_a_response_with_too_many_values_is_not_parsed() -> None:
     class Crowded(RpcEndpoint):
         def _post(self, body: str, timeout: float) -> tuple[int, bytes]:

@@ -251,6 +251,6 @@ class Tally:
     def groups(self, reference: Sequence[Item]) -> tuple[GroupCounts, ...]:
         """Return the counts of every wanted group, and of every class."""
         return tuple(
-            GroupCounts(number, known, self._submitted[number], self._accepted[number])
+            (number, known, self._submitted[number], self._accepted[number])
             for number, known in enumerate(count_reference(self._view, self._wants, reference))
         )

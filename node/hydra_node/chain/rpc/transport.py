@@ -25,10 +25,12 @@ from web3 import Web3
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError
 from hydra_node.chain.rpc.schema import parse_result
 from hydra_node.errors import HydraError
+from hydra_node.system.schema import count_json_values
 
-MAX_RESPONSE_BYTES = 16 * 2**20
-MAX_JSON_VALUES = 200_000
-"""Enough for 10,000 logs. Parsing keeps the interpreter's lock, so that even in a thread it stalls the event loop."""
+MAX_RESPONSE_BYTES = 6 * 2**20
+"""Enough for a receipt with 2 MiB of logged data, which costs 2^24 gas. A longer range of logs is read in parts."""
+MAX_JSON_VALUES = 80_000
+"""Enough for 4,000 logs. Parsing keeps the interpreter's lock, so that even in a thread it stalls the event loop."""
 MIN_BYTES_PER_SECOND = 20_000
 MAX_RETRY_AFTER = 10
 IDLE_CONNECTIONS = 4
@@ -162,7 +164,7 @@ def _parse_object(body: bytes, max_values: int) -> dict[str, Any]:
     Raises:
         NoResponseError: The body has too many values. An empty list takes 3 bytes there, and 60 bytes of memory.
     """
-    if sum(map(body.count, (b",", b"[", b"{"))) > max_values:
+    if count_json_values(body) > max_values:
         raise NoResponseError(f"the response exceeds {max_values} values")
     try:
         # Long integers are slow to convert. A function in Python lets other threads run between two of them.

@@ -8,7 +8,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import chain, zip_longest
+from itertools import chain, islice, zip_longest
 
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
@@ -89,7 +89,9 @@ def read_examples(ipfs: IpfsClient, reference: str, view: RowView) -> list[Examp
     for item in items.unpack(data):
         label = items.split(view.columns, item)[view.class_column.name] if view.class_column else None
         classes[label].append(item)
-    in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in classes.values())))
+    # No later class would get a turn, and no other thread runs while `zip_longest` visits all of them.
+    first_classes = islice(classes.values(), MAX_EXAMPLES)
+    in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in first_classes)))
     most = MAX_RECORDINGS if view.modality == "audio" else MAX_EXAMPLES
     chosen = [item for item in in_turns if item is not None][:most]
     items.check(view.columns, chosen)  # validators check the others, in a sandbox

@@ -10,14 +10,12 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, class_bonuses, find_groups
 
+GroupCounts = tuple[int, int, int, int]
+"""A group's number (see `find_groups`), and how many of its items the reference has, were submitted, and were accepted.
 
-class GroupCounts(NamedTuple):
-    """How many items of a group the reference has, were submitted, and were accepted. See `find_groups` for numbers."""
-
-    number: int
-    reference: int
-    submitted: int
-    accepted: int
+A report may have 100,000 groups. Named tuples would take several times as long to build, while no other thread runs.
+"""
+GROUP_FIELDS = ("number", "reference", "submitted", "accepted")
 
 
 class Coverage(NamedTuple):

@@ -127,18 +127,18 @@ def decode_canonical(data: bytes | memoryview, kind: type[T]) -> T:
 
 
 def encode_segment(steps: Sequence[SignedStep]) -> bytes:
-    """Return a segment's file. Equal steps give equal bytes."""
-    return msgspec.msgpack.encode(steps, order="deterministic")
+    """Return a segment's file, a MessagePack list with each step's encoding as bytes. Equal steps give equal bytes."""
+    return msgspec.msgpack.encode([msgspec.msgpack.encode(step, order="deterministic") for step in steps])
 
 
 def decode_segment(data: bytes, max_steps: int) -> list[SignedStep]:
     """Return the steps in a segment's file. Blocking; raises InvalidEvidenceError."""
-    # One step at a time, because no other thread runs while msgspec builds objects.
-    encoded_steps: Any = Annotated[list[msgspec.Raw], msgspec.Meta(max_length=max_steps)]
-    parts: list[msgspec.Raw] = decode_canonical(data, encoded_steps)
+    # One step at a time, because no other thread runs while msgspec builds objects, or even skips them.
+    encoded_steps: Any = Annotated[list[memoryview], msgspec.Meta(max_length=max_steps)]
+    parts: list[memoryview] = decode_canonical(data, encoded_steps)
     if any(len(part) > MAX_STEP_BYTES for part in parts):
         raise InvalidEvidenceError("a step of the segment is too large", expected=f"at most {MAX_STEP_BYTES} bytes")
-    return [decode_canonical(memoryview(part), SignedStep) for part in parts]
+    return [decode_canonical(part, SignedStep) for part in parts]
 
 
 def segment_limit(certification: Certification) -> int:

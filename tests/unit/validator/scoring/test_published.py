@@ -24,8 +24,8 @@ def test_the_report_adds_up() -> None:
     reasons = [found.reasons[reason] for entry in found.submissions for reason in entry.reasons]
     assert len(reasons) == sum(len(each.items) for each in campaign.submissions)
     assert reasons.count("") == sum(bucket > 0 for entry in found.submissions for bucket in entry.buckets)
-    assert [group.number for group in found.groups] == list(range(10))
-    rates = [group.accepted / group.submitted for group in found.groups]
+    assert [number for number, *_ in found.groups] == list(range(10))
+    rates = [accepted / submitted for _, _, submitted, accepted in found.groups]
     assert 0 < max(rates) - min(rates) < 1
     (flipped,) = (entry for entry in found.submissions if entry.id == campaign.submissions[4].submission_id)
     assert (found.reasons[flipped.reasons[0]], flipped.buckets[0]) == ("label-mismatch", 0)
