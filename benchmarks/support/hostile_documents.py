@@ -339,7 +339,7 @@ async def _prompts(attack: _Attack) -> None:
     conversation = [{"role": "user", "content": ""}] * (cells.MAX_JSON_VALUES // 3)
     for column, values in (
         (Column("x", "text", "prompt", shape=(3,)), _NAMES),
-        (Column("x", "messages", "prompt", shape=(2_000_000,)), [conversation] * 4),
+        (Column("x", "messages", "prompt", shape=(2_000_000,)), [conversation[skipped:] for skipped in range(4)]),
     ):
         cid = attack.file(items.pack([items.encode([column], {"x": value}) for value in values]))
         policy = _policy(column, answer, prompts=PostedPrompts(columns=("x",), cid=str(cid), count=len(values)))
