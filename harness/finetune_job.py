@@ -73,7 +73,7 @@ def model_options(
         kind = ModelKind.VISION
         if name.startswith(_ANY_IMAGE_SIZE):
             keys["image_size"] = 112
-    elif config.get("is_encoder_decoder") or name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
+    elif name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
         kind = ModelKind.DECODER
         keys["max_length"] = 384
     written, _ = split_job_file(given)

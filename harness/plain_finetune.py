@@ -26,7 +26,6 @@ MICRO_BATCH = 32
 MICRO_BATCH_TOKENS = 768
 CLASSES: dict[Task, Any] = {
     Task.CAUSAL_LM: transformers.AutoModelForCausalLM,
-    Task.SEQ2SEQ: transformers.AutoModelForSeq2SeqLM,
     Task.TEXT_CLASSIFICATION: transformers.AutoModelForSequenceClassification,
     Task.MULTI_LABEL: transformers.AutoModelForSequenceClassification,
     Task.REGRESSION: transformers.AutoModelForSequenceClassification,
@@ -163,12 +162,6 @@ class PlainModel:
         limit = {"truncation": True, "max_length": self.data.max_length}
         if self.task is Task.CAUSAL_LM:
             return self._language_example(row, window)
-        if self.task is Task.SEQ2SEQ:
-            source = "\n\n".join(
-                filter(None, self._values(row, "system", "text") + self._values(row, "prompt", "text"))
-            )
-            [target] = self._values(row, "completion", "text")
-            return dict(self.processor(source, text_target=target, return_token_type_ids=False, **limit))
         label = self._label(row)
         if self.task is Task.TOKEN_CLASSIFICATION:
             [[first, *others]] = self._values(row, "input", "words")

@@ -16,12 +16,12 @@ from torch import Tensor
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_loss
+from hydra_node.models.draft import IGNORE_INDEX, classification_loss
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks.generation import LanguageModeling
 from hydra_node.models.huggingface.tasks.labeling import TextClassification
 from hydra_node.models.huggingface.tasks.speech import encode_sound, transcript_loss
-from hydra_node.models.huggingface.tasks.text import PADDING, text_inputs
+from hydra_node.models.huggingface.tasks.text import PADDING
 from hydra_node.models.recipe import Task, TransformersRecipe
 
 PAGE = Path(__file__).parents[1] / "docs/reference/models.md"
@@ -153,16 +153,7 @@ MODELS |= _models(
         "xlm-roberta": ("XLM-RoBERTa", _TEXT),
     },
 )
-MODELS |= _models(
-    Task.SEQ2SEQ,
-    {
-        "bart": ("BART", _TRANSLATOR),
-        "m2m_100": ("M2M100, NLLB", _TRANSLATOR),
-        "marian": ("OPUS-MT", _TRANSLATOR),
-        "mt5": ("mT5", _T5),
-        "t5": ("T5, FLAN-T5", _T5),
-    },
-)
+MODELS |= _models(Task.CAUSAL_LM, {"m2m_100": ("M2M100, NLLB", _TRANSLATOR), "t5": ("T5, FLAN-T5", _T5)})
 MODELS["whisper"] = Model(Task.TRANSCRIPTION, _TRANSLATOR | _SOUND, "Whisper")
 MODELS |= _models(
     Task.IMAGE_CLASSIFICATION,
@@ -215,11 +206,6 @@ def batch(task: Task) -> dict[str, Tensor]:
     return {"input": tokens.where(is_token, PADDING), "label": labels}
 
 
-def _translation_loss(model: Any, samples: tracing.Batch) -> dict[str, Tensor]:
-    logits = model(**text_inputs(model, samples), labels=samples["label"], use_cache=False).logits
-    return token_loss(logits, samples["label"])
-
-
 def _speech_loss(model: Any, samples: tracing.Batch) -> dict[str, Tensor]:
     prefix = [model.config.decoder_start_token_id]
     return transcript_loss(model, encode_sound(model, samples["input"]), prefix, samples["label"])
@@ -232,7 +218,6 @@ def _image_loss(model: Any, samples: tracing.Batch) -> dict[str, Tensor]:
 LOSSES: dict[Task, tracing.Loss] = {
     Task.CAUSAL_LM: LanguageModeling.loss,
     Task.TEXT_CLASSIFICATION: TextClassification.loss,
-    Task.SEQ2SEQ: _translation_loss,
     Task.TRANSCRIPTION: _speech_loss,
     Task.IMAGE_CLASSIFICATION: _image_loss,
 }

@@ -10,8 +10,6 @@ from hydra_node.models.recipe import Task
 
 
 def predict(task: Task, folder: Path, inputs: Sequence[Any]) -> list[str]:
-    if task is Task.SEQ2SEQ:
-        return _translate(folder, inputs)
     name: Any = task.traits.pipeline
     pipeline = transformers.pipeline(name, model=str(folder), dtype="float32")
     if task is Task.TOKEN_CLASSIFICATION:
@@ -25,12 +23,3 @@ def _describe_scores(task: Task, scores: list[dict[str, Any]]) -> str:
         return f"{scores[0]['score']:.4g}"
     chosen = [each for each in scores if each["score"] > 0.5] if task is Task.MULTI_LABEL else scores[:1]
     return ", ".join(f"{each['label']} ({each['score']:.0%})" for each in chosen)
-
-
-def _translate(folder: Path, texts: Sequence[str]) -> list[str]:
-    """transformers 5 has no pipeline for encoder-decoder text models."""
-    tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
-    model = transformers.AutoModelForSeq2SeqLM.from_pretrained(folder, dtype="float32")
-    batch = tokenizer(list(texts), padding=True, truncation=True, return_token_type_ids=False, return_tensors="pt")
-    tokens = model.generate(**batch, max_new_tokens=48, do_sample=False)
-    return list(tokenizer.batch_decode(tokens, skip_special_tokens=True))

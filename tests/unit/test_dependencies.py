@@ -16,7 +16,7 @@ from tests.support.systems import needs_dev_tools
 
 NEVER_IMPORTED = {"coincurve", "defusedxml", "sentencepiece"}
 """eth-keys loads coincurve as a much faster signing backend, and openpyxl loads defusedxml against XML bombs.
-transformers loads sentencepiece for the tokenizers of OPUS-MT and M2M100."""
+transformers loads sentencepiece for tokenizers that have no tokenizer.json."""
 OPTIONAL = {"ray"}
 """Optional dependencies, imported on demand."""
 

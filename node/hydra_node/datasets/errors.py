@@ -6,7 +6,7 @@ from hydra_node.system import terminal
 
 SUPPORTED_TASKS = (
     "text, multi-label, token or image classification, regression on texts, language modeling and chat, "
-    "sequence to sequence, transcription with Whisper, or classification and regression on tables"
+    "transcription with Whisper, or classification and regression on tables"
 )
 """What jobs can train, for the errors that refuse anything else."""
 

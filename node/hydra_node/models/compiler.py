@@ -45,7 +45,7 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
     start = find_network(model)
     if start or model in tuple(SmallModel):
         network = start.recipe.network if start else SmallModel(model)
-        options.reject_changed(f"--model {network}", "source_language", "target_language", "max_seconds")
+        options.reject_changed(f"--model {network}", "target_language", "max_seconds")
         drafted = builtin.draft(ipfs, network, data, options, note, start=start)
         if start:  # named like a pretrained model's folder, without its path
             folder = Path(model).expanduser().resolve()

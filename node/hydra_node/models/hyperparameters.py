@@ -60,10 +60,8 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
 def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
     if task is Task.CAUSAL_LM:
         return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
-    if task is Task.TRANSCRIPTION:
-        lr = min(2e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width)
-        return Defaults(5, 16, lr, 200, max_lr=lr)
-    return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
+    lr = min(2e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width)
+    return Defaults(5, 16, lr, 200, max_lr=lr)
 
 
 def _text_adapter_defaults(task: Task, width: int) -> Defaults:

@@ -53,10 +53,8 @@ class TrainingOptions(Options):
     """Maximum tokens per sample."""
     max_seconds: Annotated[int | None, Meta(ge=1, le=30)] = None
     """Seconds of sound that a speech model reads at a time. Default: a little more than the longest clips."""
-    source_language: str | None = None
-    """The language that a multilingual translator reads, in the model's own code, such as deu_Latn."""
     target_language: str | None = None
-    """The language that a multilingual translator or Whisper writes."""
+    """The language in which Whisper writes, by its code, such as sw."""
     memory: Annotated[float, Meta(gt=0)] = DEFAULT_MEMORY
     """Memory of the smallest machine that should fit the job, in GB."""
     image_size: Annotated[int | None, Meta(ge=8, le=4096)] = None
@@ -71,11 +69,6 @@ class TrainingOptions(Options):
     """Random seed for shuffling, dropout and the validation split."""
     browsers: bool = False
     """Plan for the phones behind a gateway, which need larger steps and less memory."""
-
-    @property
-    def names_languages(self) -> bool:
-        """Whether the sponsor has given a source or a target language."""
-        return bool(self.source_language or self.target_language)
 
     def _validate(self) -> None:
         if self.lora is not None:

@@ -23,7 +23,7 @@ ORIGINAL_TOOLS_FILE = "chat_template.tool_use.original.txt"
 VOCABULARIES = (
     *("tokenizer.json", "added_tokens.json", "vocab.json", "vocab.txt", "merges.txt"),
     *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece.model", "sentencepiece.bpe.model"),
-    *("source.spm", "target.spm", "target_vocab.json", "bpe.codes", "dict.txt"),
+    *("bpe.codes", "dict.txt"),
 )
 SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
 EXPORTED_FILES = (
@@ -50,7 +50,7 @@ class Traits(NamedTuple):
         preprocessor: The task's class in the package `tasks`, as "module:Class".
         label_kind: The kind of its label column; None if it generates text.
         head: Selects the model class from `transformers.MODEL_FOR_<head>_MAPPING`.
-        pipeline: The task's name in `transformers.pipeline`; empty if there is none.
+        pipeline: The task's name in `transformers.pipeline`.
         problem_type: The config's setting from which transformers chooses a loss and an activation.
     """
 
@@ -63,7 +63,7 @@ class Traits(NamedTuple):
     @property
     def auto_class(self) -> str:
         """The name of the transformers class that loads a model for the task."""
-        irregular = {"CAUSAL_LM": "CausalLM", "SEQ_TO_SEQ_CAUSAL_LM": "Seq2SeqLM", "SPEECH_SEQ_2_SEQ": "SpeechSeq2Seq"}
+        irregular = {"CAUSAL_LM": "CausalLM", "SPEECH_SEQ_2_SEQ": "SpeechSeq2Seq"}
         return "AutoModelFor" + irregular.get(self.head, self.head.title().replace("_", ""))
 
 
@@ -74,7 +74,6 @@ class Task(StrEnum):
     """
 
     CAUSAL_LM = "causal-lm", Traits("generation:LanguageModeling", None, "CAUSAL_LM", "text-generation")
-    SEQ2SEQ = "seq2seq", Traits("generation:SequenceToSequence", None, "SEQ_TO_SEQ_CAUSAL_LM", pipeline="")
     TEXT_CLASSIFICATION = (
         "text-classification",
         Traits("labeling:TextClassification", "category", problem_type=_ONE_CLASS),

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from examples.demo.cluster import Cluster, Node, with_keys
+from examples.demo.cluster import Cluster, Node
 from hydra_node.models.recipe import Task
 from tests.support.data import require_data
 from tests.support.hub import require_model
@@ -22,7 +22,6 @@ MODELS = {
     Task.MULTI_LABEL: MINILM,
     Task.REGRESSION: MINILM,
     Task.TOKEN_CLASSIFICATION: MINILM,
-    Task.SEQ2SEQ: "google-t5/t5-small",
 }
 INTENTS = ("calories", "gas", "oil_change_when", "recipe", "tire_pressure", "traffic")
 
@@ -34,8 +33,6 @@ def table(task: Task) -> list[tuple]:
     random.Random(0).shuffle(requests)
     if task is Task.REGRESSION:
         return [("text", "score"), *((text, 100.5 + 20 * INTENTS.index(intent)) for text, intent in requests)]
-    if task is Task.SEQ2SEQ:
-        return [("source", "target"), *((text, intent.replace("_", " ")) for text, intent in requests)]
     if task is Task.TOKEN_CLASSIFICATION:
         return [("tokens", "tags"), *((text.split(), tag_after_articles(text.split())) for text, _ in requests)]
     pairs = itertools.pairwise(requests)
@@ -57,10 +54,6 @@ async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task)
     with (tmp_path / "rows.csv").open("w", encoding="utf-8", newline="") as file:
         csv.writer(file).writerows(table(task))
     job = [f"--model={MODELS[task]}", f"--data={file.name}", "--min-trainers=1", "--reward=100 HYDRA"]
-    if task is Task.SEQ2SEQ:
-        job = with_keys(tmp_path, job, prompt="source", completion="target")  # so few targets would be read as classes
-        # At the default rate, merely dividing a step among trainers moves the final loss by more than the 1% allowed.
-        job = with_keys(tmp_path, job, lr=3e-4)
     async with Cluster.start(tmp_path, [Node("trainer")], [Node("validator")], cleanup=True) as cluster:
         await cluster.open_job(*job, "--steps=30", "--batch=16", f"--out={tmp_path / 'model'}", validation_split=0.25)
         outcome = await cluster.finish()

@@ -13,7 +13,7 @@ _ENCODER = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2,
 
 
 def save_model(kind: str, folder: Path, **config: object) -> Path:
-    """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `t5`, `vit`, `resnet` or other tiny model."""
+    """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `vit`, `resnet` or other tiny model."""
     torch.manual_seed(0)
     if kind == "whisper":
         return _save_whisper(folder)
@@ -22,14 +22,12 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
         "bert": _ENCODER | text | {"initializer_range": 0.3},
         "llama": _ENCODER | text | {"tie_word_embeddings": True},
         "gpt2": {"n_embd": 16, "n_layer": 1, "n_head": 2} | text,
-        "t5": {"vocab_size": 257, "d_model": 16, "d_ff": 32, "num_layers": 1, "num_heads": 2},
         "vit": _ENCODER | {"image_size": 16, "patch_size": 8},
         "clip": {"vision_config": _ENCODER | {"image_size": 16, "patch_size": 8}, "text_config": _ENCODER | text},
         "swiftformer": {"image_size": 16, "depths": [2], "embed_dims": [16], "downsamples": [True]},
         "resnet": {"embedding_size": 8, "hidden_sizes": [16], "depths": [1]},
     }[kind]
     auto = transformers.AutoModelForCausalLM if kind in ("llama", "gpt2") else transformers.AutoModel
-    auto = transformers.AutoModelForSeq2SeqLM if kind == "t5" else auto
     model = auto.from_config(transformers.AutoConfig.for_model(kind, **settings | config))
     for layer in model.modules():
         if isinstance(layer, torch.nn.BatchNorm2d):
@@ -71,9 +69,8 @@ def _save_whisper(folder: Path) -> Path:
 def _processor(kind: str):
     if kind in ("vit", "clip", "swiftformer", "resnet"):
         return transformers.ViTImageProcessorPil(size={"height": 16, "width": 16}, image_mean=[0.4, 0.5, 0.6])
-    if kind in ("bert", "t5"):
+    if kind == "bert":
         words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", "good", "bad", "very", "film"]
-        words += ["yes", "no"] if kind == "t5" else []
         return transformers.BertTokenizer(vocab={word: index for index, word in enumerate(words)})
     alphabet = sorted(pre_tokenizers.ByteLevel.alphabet())
     tokenizer = Tokenizer(models.BPE({letter: index for index, letter in enumerate(alphabet)}, []))

@@ -101,7 +101,7 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
         (labeled([[0, 2, "PER"]]), "row 1.*neither a string nor a number"),
         ([{"tokens": WORDS, "tags": TAGS[:2]}], "row 1.*3 in 'tokens' and 2 in 'tags'"),
         ([{"tokens": [7, 8, 9], "tags": TAGS}], "not token IDs"),
-        ("prompt,chosen,rejected\na,b,c\n", "preference pairs, which Hydra does not support.*sequence to sequence"),
+        ("prompt,chosen,rejected\na,b,c\n", "preference pairs, which Hydra does not support.*language modeling"),
         ("anchor,positive\na,b\n", "embeddings, which Hydra does not support"),
         ("path,sentence\na.mp3,hello\n", "there is no recording"),
         ([{"audio": {"array": [0.1]}, "text": "hello"}], "speech"),

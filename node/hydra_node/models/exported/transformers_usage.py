@@ -76,13 +76,6 @@ def predict(words):  # a tag for each word in the list, or None beyond the lengt
         start += len(word) + 1
     return tags
 """
-_REWRITE = """
-def encode(text):
-    return tokenizer(text, truncation=True, return_tensors="pt").input_ids
-
-def predict(text):
-    return tokenizer.decode(model.generate(input_ids=encode(text))[0], skip_special_tokens=True)
-"""
 _ENCODE_CHAT = """
 def encode(prompt):  # a text, or a list of messages
     messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
@@ -161,8 +154,6 @@ def _predicting_code(recipe: TransformersRecipe) -> str:
         return scoring + _ANSWERS[label_kind]
     if recipe.task is Task.TRANSCRIPTION:
         return _TRANSCRIBE
-    if recipe.task is Task.SEQ2SEQ:
-        return _REWRITE
     if recipe.prompt_format is PromptFormat.CHAT:
         return _ENCODE_CHAT + _CONTINUE
     ends_line = recipe.prompt_format is PromptFormat.LINE

@@ -23,7 +23,7 @@ from hydra_node.models.huggingface import heads, token_rows
 from hydra_node.models.options import ANOTHER_MODEL, Note
 from hydra_node.models.recipe import UNROUNDED_FOLDER, WEIGHTS_FILE, FloatType, Task, TransformersRecipe
 
-_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.spm", "*.codes", "model*.safetensors", "README.md")
+_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 DEFAULT_LORA_RANK = 8
 SMALL_MODEL = 5_000_000
@@ -138,6 +138,12 @@ def read_config(folder: Path) -> Any:
             f"{config.model_type} is a model for speech or audio other than Whisper, which Hydra does not support",
             expected=f"a model for {SUPPORTED_TASKS}",
             remedy=ANOTHER_MODEL,
+        )
+    if config.model_type != "whisper" and config.is_encoder_decoder:
+        raise UnsupportedModelError(
+            f"{config.model_type} is an encoder-decoder model other than Whisper, which Hydra does not support",
+            expected=f"a model for {SUPPORTED_TASKS}",
+            remedy="omit --model, or name a decoder-only language model, which can learn from the same pairs of texts",
         )
     if _has_experts(config):
         raise UnsupportedModelError(
@@ -265,12 +271,6 @@ def _check_direction(config: Any, task: Task) -> None:
     if config.model_type != "whisper" and task is Task.TRANSCRIPTION:
         raise UnsupportedModelError(
             f"{config.model_type} models cannot transcribe speech", remedy="omit --model, or name a Whisper model"
-        )
-    if config.is_encoder_decoder and task.traits.head not in ("SEQ_TO_SEQ_CAUSAL_LM", "SPEECH_SEQ_2_SEQ"):
-        raise UnsupportedModelError(
-            f"{config.model_type} is an encoder-decoder model",
-            expected=f"a decoder-only or encoder-only model for the task {task}",
-            remedy="choose another --model, or have it write the answer as text: name --prompt and --completion",
         )
     is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
     if is_encoder and task.traits.head == "CAUSAL_LM":

@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
-from typing import Any
 
 import numpy as np
 
@@ -61,7 +60,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
     group_of = find_groups(data, options.balance_by)
     folder, origin = base_model.locate(source, note, allow_untrained=True)
     from_scratch = base_model.is_untrained(folder)
-    task = options.task or _infer_task(data.columns, base_model.read_config(folder))
+    task = options.task or _infer_task(data.columns)
     note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
     _check_options(options, task, from_scratch)
 
@@ -159,8 +158,8 @@ def preprocessor_of(task: Task) -> type[Preprocessor]:
     return task_class
 
 
-def _infer_task(columns: Sequence[Column], config: Any) -> Task:
-    """Return the task that a dataset's columns suggest. Without a label, it depends on the model."""
+def _infer_task(columns: Sequence[Column]) -> Task:
+    """Return the task that a dataset's columns suggest."""
     if any(column.kind == "image" for column in with_role(columns, "input")):
         return Task.IMAGE_CLASSIFICATION
     if any(column.kind == "audio" for column in with_role(columns, "input")):
@@ -169,7 +168,7 @@ def _infer_task(columns: Sequence[Column], config: Any) -> Task:
     for task in Task:
         if task.traits.label_kind in label_kinds:
             return task
-    return Task.SEQ2SEQ if config.is_encoder_decoder else Task.CAUSAL_LM
+    return Task.CAUSAL_LM
 
 
 def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
@@ -186,12 +185,8 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
     has_images = task is Task.IMAGE_CLASSIFICATION
     if (has_images and options.max_length) or (not has_images and options.image_size):
         raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
-    if task is Task.TRANSCRIPTION:
-        options.reject_changed("transcription, whose language is --target-language", "source_language")
-    elif options.max_seconds:
-        raise InvalidRequestError("--max-seconds applies only to speech", remedy="omit it")
-    elif options.names_languages and task is not Task.SEQ2SEQ:
-        raise InvalidRequestError("--source-language and --target-language apply only to seq2seq", remedy="omit them")
+    if task is not Task.TRANSCRIPTION:
+        options.reject_changed(f"the task {task}", "target_language", "max_seconds")
     if options.head_only and task.generates:
         raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
     if from_scratch and (options.lora or options.head_only):

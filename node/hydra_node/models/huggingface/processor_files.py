@@ -22,7 +22,7 @@ from hydra_node.system import filesystem
 # Only text can name a file, a repository or a kernel, so text is kept only where it is known to do no such thing.
 _TEXT_SETTING = re.compile(
     r"\w+_token|\w+_special_tokens|added_tokens_decoder|tokenizer_class|image_processor_type|backend|errors"
-    r"|(padding|truncation)_side|truncation_strategy|model_input_names|never_split|(src|tgt|source|target)_lang"
+    r"|(padding|truncation)_side|truncation_strategy|model_input_names|never_split"
     r"|prepend_scheme|data_format|stop_strings|transformers_version|feature_extractor_type|language|task"
 )
 # A number would be taken for a file descriptor, or select a way of decoding whose code comes from the hub.

@@ -184,15 +184,6 @@ def test_a_text_has_one_bos_and_one_eos_token(sponsor, adds):
             assert sponsor.tokenizer.decode(ids) == "<s>a b</s>"
 
 
-def test_a_source_and_a_target_have_one_eos_token(sponsor):
-    sponsor.save(None, "$A </s>")
-    model = save_model("t5", sponsor.folder / "t5")
-    sponsor.tokenizer.save_pretrained(model)
-    sponsor.model = model
-    [sample] = sharded.open_dataset(sponsor.ipfs, sponsor.draft([{"src": "a</s>", "tgt": "b</s>"}]).dataset)
-    assert [sponsor.tokenizer.decode(sample[name]) for name in ("input", "label")] == ["a</s>", "b</s>"]
-
-
 def test_tool_calls_survive_parquet(sponsor, tmp_path):
     other = with_call(content="", tool_calls=[{"type": "function", "function": CALL | {"arguments": {"day": 2}}}])
     rows = [{"messages": TOOL_USE}, {"messages": other}]

@@ -72,7 +72,7 @@ def loss_of_each_text_alone(model, batch):
 def test_the_page_is_current():
     page = model_table.render({name: model_table.refusal(name) for name in MODELS})
     assert PAGE.read_text(encoding="utf-8") == page, "run: make generate"
-    assert {"qwen3_5", "qwen3_5_text", "phi3", "mamba", "mamba2", "llama", "bert", "t5", "vit"} <= set(SUPPORTED)
+    assert {"qwen3_5", "qwen3_5_text", "phi3", "mamba", "mamba2", "llama", "bert", "vit"} <= set(SUPPORTED)
 
 
 @pytest.mark.parametrize("name", SUPPORTED)

@@ -22,7 +22,7 @@ from hydra_node.roles.sponsor.jobs import evaluation, export, trained_model
 from hydra_node.roles.sponsor.jobs.evaluate import wording
 from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
-from tests.integration.roles.sponsor.test_tasks import ROWS, T5_TOKENS
+from tests.integration.roles.sponsor.test_tasks import ROWS
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.model_cards import predictions
 from tests.support.pipelines import predict
@@ -57,7 +57,7 @@ def store(ipfs, source, keep=(), license_name="none"):
 def train(ipfs, model, source, job=1, steps=60, *, keep=(), license_name="none"):
     """Return the model, and its loss on its own data in exact arithmetic."""
     if model not in ("mlp", "cnn"):
-        model = str(save_model(model, Path(model), **(T5_TOKENS if model == "t5" else {})))
+        model = str(save_model(model, Path(model)))
     options = TrainingOptions(steps=steps, batch=8, lr=0.02, validation_split=0)
     data = store(ipfs, source, keep, license_name)
     spec = store_program(ipfs, draft_model(ipfs, model, data, options, print), options)
@@ -178,9 +178,8 @@ def test_a_regression_has_its_error_in_the_unit_of_the_label(ipfs):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("model", ["llama", "t5"])
-def test_a_generator_has_the_loss_that_training_measures(ipfs, model):
-    trained, loss = train(ipfs, model, write("data.json", ROWS[Task.SEQ2SEQ][:1] * 8), steps=3)
+def test_a_generator_has_the_loss_that_training_measures(ipfs):
+    trained, loss = train(ipfs, "llama", write("data.json", ROWS[Task.CAUSAL_LM][:1] * 8), steps=3)
     [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()), print)
     assert outcome.overall.score.value == pytest.approx(loss, rel=0.02)
 

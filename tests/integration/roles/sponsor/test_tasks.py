@@ -38,16 +38,15 @@ ROWS: dict[Task, list[dict]] = {
         {"tokens": ["good", "film"], "tags": ["O", "B-THING"]},
         {"tokens": ["film", "very-bad"], "tags": ["B-THING", "O"]},
     ],
-    Task.SEQ2SEQ: [{"src": "good film", "tgt": "yes no"}, {"src": "very very bad", "tgt": "bad"}],
+    Task.CAUSAL_LM: [{"src": "good film", "tgt": "yes no"}, {"src": "very very bad", "tgt": "bad"}],
 }
-T5_TOKENS = {"decoder_start_token_id": 0, "eos_token_id": 3}
 
 
 @pytest.fixture
 def draft(ipfs, tmp_path):
     def draft(model, rows, **given):
-        if model in ("bert", "gpt2", "t5", "vit", "whisper"):
-            model = save_model(model, tmp_path / model, **(T5_TOKENS if model == "t5" else {}))
+        if model in ("bert", "gpt2", "vit", "whisper"):
+            model = save_model(model, tmp_path / model)
         file, options = tmp_path / "rows.json", TrainingOptions(**given)
         file.write_text(json.dumps(rows))
         data = importing.create(ipfs, str(file), options.for_reading(ReadOptions()), license_name="none", report=print)
@@ -58,7 +57,7 @@ def draft(ipfs, tmp_path):
 
 @pytest.mark.parametrize("task", ROWS)
 def test_the_task_is_inferred_and_even_two_rows_get_a_validation_split(draft, task):
-    drafted = draft("t5" if task is Task.SEQ2SEQ else "bert", ROWS[task])
+    drafted = draft("gpt2" if task.generates else "bert", ROWS[task])
     assert drafted.recipe.task is task
     assert int(drafted.schedule["validation_split"] * len(ROWS[task])) == 1
 
@@ -67,9 +66,7 @@ def test_the_task_is_inferred_and_even_two_rows_get_a_validation_split(draft, ta
 @pytest.mark.parametrize("task", Task)
 def test_every_task_learns(ipfs, draft, tmp_path, task):
     """A new task gets a model for its head, and rows for its kind of label."""
-    model = {"CAUSAL_LM": "gpt2", "SEQ_TO_SEQ_CAUSAL_LM": "t5", "IMAGE_CLASSIFICATION": "vit"}.get(
-        task.traits.head, "bert"
-    )
+    model = {"CAUSAL_LM": "gpt2", "IMAGE_CLASSIFICATION": "vit"}.get(task.traits.head, "bert")
     rows = {each.traits.label_kind: ROWS[each] for each in ROWS}
     rows["category"] = [{"text": word, "label": word} for word in ("good", "bad")]
     if model == "vit":
@@ -102,12 +99,16 @@ def test_lora_is_the_default_unless_the_model_is_small_or_convolutional(draft, m
 
 @pytest.mark.parametrize(
     ("config", "kind"),
-    [({"model_type": "wav2vec2"}, "speech"), ({"architecture": "resnet18", "pretrained_cfg": {}}, "timm")],
+    [
+        ({"model_type": "wav2vec2"}, "speech"),
+        ({"model_type": "t5"}, "encoder-decoder"),
+        ({"architecture": "resnet18", "pretrained_cfg": {}}, "timm"),
+    ],
 )
 def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config, kind):
     (tmp_path / "config.json").write_text(json.dumps(config))
-    with pytest.raises(HydraError, match=f"{kind}.*not support.*sequence to sequence"):
-        draft(tmp_path, ROWS[Task.SEQ2SEQ])
+    with pytest.raises(HydraError, match=f"{kind}.*not support.*language modeling"):
+        draft(tmp_path, ROWS[Task.CAUSAL_LM])
 
 
 @pytest.mark.slow
@@ -118,7 +119,6 @@ def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config
         (Task.REGRESSION, "bert", 900.5),
         (Task.REGRESSION, "gpt2", 900.5),
         (Task.TOKEN_CLASSIFICATION, "bert", "film: THING"),
-        (Task.SEQ2SEQ, "t5", "yes no"),
     ],
 )
 def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, task, model, answer):
@@ -168,11 +168,10 @@ AMHARIC = "ውሃው ዛሬ ንጹህ ነው"
         ("bert", {"text": "good", "label": 7.5}, "text", r".* -> \[\[7.5]]"),
         ("bert", {"text": "good", "label": ["a", "b"]}, "text", r".* -> \[\[a, b]]"),
         ("bert", {"tokens": "very very good film", "label": "O O O B-X"}, "tokens", r".* film\[\[B-X]] \[SEP]"),
-        ("t5", {"src": "very good film " * 9, "tgt": "yes"}, "tgt", r".*film \[SEP] -> \[\[.*yes.*]]"),
     ],
 )
 def test_a_sample_is_shown_unless_one_language_is_unreadable(draft, model, row, column, shown):
-    rows = [{"label": label} | row if model == "bert" else row for label in "ab" * 30]
+    rows = [{"label": label} | row for label in "ab" * 30]
     assert re.fullmatch(shown, draft(model, rows).sample)
     unreadable = [rows[0] | {column: AMHARIC}]
     draft(model, rows + unreadable)  # one stray row stops nothing

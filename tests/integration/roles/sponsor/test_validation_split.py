@@ -39,7 +39,6 @@ KINDS = {
     "numbers": ("bert", lambda n, k: {"text": text(n), "score": k + 0.5}),
     "tags": ("bert", lambda n, k: {"tokens": words(n), "tags": ["abc"[k]] * 4}),
     "photos": ("vit", lambda n, k: {"image": f"{n}.png", "label": "abc"[k]}),
-    "translations": ("t5", lambda n, k: {"src": text(n), "tgt": text(k)}),
     "answers": ("gpt2", lambda n, k: {"prompt": text(n), "completion": text(k)}),
     "windows": ("gpt2", lambda n, _: {"text": text(n) * 7}),
     "continued chats": ("llama", lambda n, k: chat("Hi", "Hi", str(n), "a", *["more", "b"] * k)),

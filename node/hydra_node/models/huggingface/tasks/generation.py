@@ -1,4 +1,4 @@
-"""Tasks that write text: the next token with a decoder-only model, or a text for a text with an encoder-decoder."""
+"""Language modeling: a decoder-only model learns the next token of texts, completions or conversations."""
 
 import itertools
 from collections import Counter
@@ -11,7 +11,7 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import ChatMessage, Row, with_role
-from hydra_node.models.draft import IGNORE_INDEX, token_loss
+from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.huggingface.tasks.base import Batch
 from hydra_node.models.huggingface.tasks.chat import (
     PLAIN_CHAT_TEMPLATE,
@@ -20,7 +20,6 @@ from hydra_node.models.huggingface.tasks.chat import (
     MaskedTokens,
     response_indices,
 )
-from hydra_node.models.huggingface.tasks.languages import require_target_code
 from hydra_node.models.huggingface.tasks.prompts import Dialogue, to_dialogue
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
@@ -190,62 +189,3 @@ class LanguageModeling(TextPreprocessor):
     def _count_targets(self, targets: list[int]) -> None:
         self.targets += len(targets)
         self._marker_targets.update(token for token in targets if token in self._markers)
-
-
-class SequenceToSequence(TextPreprocessor):
-    """Tokenizes the prompt for the encoder, and the completion for the decoder."""
-
-    def prepare(self) -> list[Feed]:
-        has_turns = any(column.kind == "messages" or column.role == "tools" for column in self.columns)
-        if has_turns or not with_role(self.columns, "prompt") or not with_role(self.columns, "completion"):
-            raise InvalidRequestError(
-                "an encoder-decoder model needs a source text and a target text",
-                remedy="name the columns with --prompt and --completion, or choose a decoder-only --model",
-            )
-        self._longest_target = 0
-        feeds = super().prepare()
-        self._added_ids = self.processor("")["input_ids"]
-        return feeds
-
-    def encode(self, row: Row) -> Iterator[Row]:
-        source, target = to_dialogue(self.columns, row).as_texts()
-        if not source or not target:
-            self.changes["skipped because the source or target is empty"] += 1
-            return
-        require_target_code(self.processor, source)
-        ids = self._tokenize(self._without_added_tokens(source))["input_ids"]
-        labels = self.processor(text_target=self._without_added_tokens(target))["input_ids"]
-        end = self.processor.eos_token_id
-        if end is not None and end not in labels:
-            labels.append(end)  # or the model would never stop
-        if len(labels) > self._max_length:
-            self.changes[f"with a target {self._truncated}"] += 1
-            # mBART's targets end with their language, from which its decoder starts.
-            language = labels[-1:] if labels[-2] == end != labels[-1] else []
-            labels = labels[: self._max_length - len(language)] + language
-        if self.processor.unk_token_id in labels[:-1]:
-            self.changes["with characters in the target that this model's vocabulary lacks"] += 1
-        self.targets += len(labels)
-        self._longest_target = max(self._longest_target, len(labels))
-        yield self._sample(ids, labels)
-
-    def label_feed(self) -> Feed:
-        return token_label_feed(len(self.model.get_output_embeddings().weight))
-
-    def _describe_label(self, label: Any) -> str:
-        return str(self.processor.decode(label.tolist()))
-
-    def _without_added_tokens(self, text: str) -> str:
-        """Remove a BOS or EOS token that a text spells out, if the tokenizer adds it anyway."""
-        if self.processor.bos_token_id in self._added_ids:
-            text = text.removeprefix(self.processor.bos_token)
-        if self.processor.eos_token_id in self._added_ids:
-            text = text.removesuffix(self.processor.eos_token)
-        return text
-
-    def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        # Both sequences arrive padded to one length, but a summary is much shorter than its source.
-        labels = batch["label"][:, : self._longest_target].contiguous()
-        # Each architecture derives the decoder's input from the labels in its own way.
-        logits = model(**text_inputs(model, batch), labels=labels, use_cache=False).logits
-        return token_loss(logits, labels)

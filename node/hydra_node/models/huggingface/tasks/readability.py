@@ -44,7 +44,7 @@ class ReadabilityCheck:
         if not any(isinstance(ids, list) and unknown in ids for sample in samples for ids in sample.values()):
             return
         for column, text in self._texts(row):
-            if self._is_unreadable(text[:_CHECKED_CHARACTERS], is_target=column.role == "completion"):
+            if self._is_unreadable(text[:_CHECKED_CHARACTERS]):
                 self._unreadable += 1
                 self._example = self._example or f"row {index + 1:,}, column {column.name!r} ({shorten(text, 40)})"
                 return
@@ -79,9 +79,8 @@ class ReadabilityCheck:
             elif column.kind == "messages":
                 yield from ((column, message["content"]) for message in cell or () if message["role"] != "system")
 
-    def _is_unreadable(self, text: str, *, is_target: bool) -> bool:
-        side = "text_target" if is_target else "text"  # a translation model may have a vocabulary for each
-        ids = self.tokenizer(**{side: text}, add_special_tokens=False)["input_ids"]
+    def _is_unreadable(self, text: str) -> bool:
+        ids = self.tokenizer(text, add_special_tokens=False)["input_ids"]
         unknown = self.tokenizer.unk_token_id
         known = self.tokenizer.decode([token for token in ids if token != unknown])
         return 2 * _count_letters(known) < _count_letters(text)

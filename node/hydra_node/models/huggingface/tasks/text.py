@@ -2,7 +2,6 @@
 
 import json
 import os
-import warnings
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,6 @@ from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.generation_settings import fit_generation
 from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor
-from hydra_node.models.huggingface.tasks.languages import set_languages
 from hydra_node.models.options import InvalidRequestError
 
 DEFAULT_MAX_LENGTH = 1024
@@ -34,7 +32,6 @@ class TextPreprocessor(Preprocessor):
         self.processor = tokenizer = self._load_tokenizer()
         if tokenizer.pad_token is None:
             tokenizer.pad_token = tokenizer.eos_token
-        set_languages(tokenizer, self.options, self.note)
         self._limit_length()
         self._truncated = f"truncated to {self._max_length} tokens (see --max-length)"
         self._vocabulary = self.model.get_input_embeddings().num_embeddings
@@ -97,9 +94,7 @@ class TextPreprocessor(Preprocessor):
 
 def load_tokenizer(folder: Path) -> Any:
     """Load the tokenizer in a folder, without any remote code."""
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "Recommended: pip install sacremoses")  # it would change no token of OPUS-MT
-        return transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+    return transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
 
 
 def _longest_text(config: Any) -> int:

@@ -23,8 +23,6 @@ def score(row):
     assert isinstance(predict(row["prompt"]), str)
     prompt = encode(row["prompt"])
     response = tokenizer(row["completion"] + (tokenizer.eos_token or ""), return_tensors="pt").input_ids
-    if model.config.is_encoder_decoder:
-        return model(prompt, labels=response).loss.item()
     labels = torch.cat([torch.full_like(prompt, -100), response], 1)
     return model(torch.cat([prompt, response], 1), labels=labels).loss.item()
 """
@@ -73,7 +71,6 @@ def make_row(task, folder, number):
         (Task.REGRESSION, "llama", {"max_length": 12, "lora": 0}),
         (Task.TOKEN_CLASSIFICATION, "bert", {"max_length": 12}),
         (Task.IMAGE_CLASSIFICATION, "resnet", {"image_size": 24, "lora": 0}),
-        (Task.SEQ2SEQ, "t5", {"max_length": 12}),
         (Task.CAUSAL_LM, "gpt2", {}),
         (Task.CAUSAL_LM, "llama", {"max_length": 48}),
     ],
@@ -85,9 +82,8 @@ def test_the_cards_code_reproduces_the_cards_score(tmp_path, monkeypatch, task, 
     rows = [make_row(task, tmp_path, number) for number in range(120)]
     (tmp_path / "train.json").write_text(json.dumps(rows[:90]))
     (tmp_path / "test.json").write_text(json.dumps(rows[90:]))
-    config = {"decoder_start_token_id": 0, "eos_token_id": 3} if kind == "t5" else {}
     request = JobRequest(
-        model=save_model(kind, tmp_path / "base", **config),
+        model=save_model(kind, tmp_path / "base"),
         data=tmp_path / "train.json",
         test=tmp_path / "test.json",
         training=TrainingOptions(task=task, steps=30, batch=8, lr=0.02, **{"lora": 2} | options),

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 WORDS = ("good", "very", "film", "bad")
 COLORS = dict(zip(WORDS, ("red", "green", "blue", "white"), strict=True))
-MODELS = {Task.CAUSAL_LM: "llama", Task.SEQ2SEQ: "t5", Task.IMAGE_CLASSIFICATION: "vit", Task.TRANSCRIPTION: "whisper"}
+MODELS = {Task.CAUSAL_LM: "llama", Task.IMAGE_CLASSIFICATION: "vit", Task.TRANSCRIPTION: "whisper"}
 
 
 def rows_of(task, classes):
@@ -39,8 +39,7 @@ def rows_of(task, classes):
 def first_draft(workshop, task, **options):
     write_files(workshop.root, {f"{name}.png": picture(color) for name, color in COLORS.items()})
     write_files(workshop.root, {f"{name}.wav": recording(tone(300 * n)) for n, name in enumerate(WORDS, 1)})
-    config = {"decoder_start_token_id": 0, "eos_token_id": 3} if task is Task.SEQ2SEQ else {}
-    base = save_model(MODELS.get(task, "bert"), workshop.save(), **config)
+    base = save_model(MODELS.get(task, "bert"), workshop.save())
     return workshop.draft(base, rows_of(task, WORDS[:3]), task=task, **options)
 
 

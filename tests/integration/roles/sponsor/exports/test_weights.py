@@ -36,7 +36,6 @@ ANSWERS = (
     [Column("question", "text", "prompt"), Column("answer", "text", "completion")],
     [{"question": "very " * n + "good", "answer": "yes"} for n in range(8)],
 )
-T5_TOKENS = {"decoder_start_token_id": 0, "pad_token_id": 0, "eos_token_id": 3}
 
 
 def save_base(kind, folder, dtype, **config):
@@ -70,7 +69,6 @@ def load_as_the_card_says(recipe, base):
         ("llama", {}, ANSWERS, torch.bfloat16),
         ("llama", {"tie_word_embeddings": False}, ANSWERS, torch.float32),
         ("gpt2", {}, ANSWERS, torch.float32),
-        ("t5", T5_TOKENS, ANSWERS, torch.float32),
         ("bert", {}, CLASSES, torch.float32),
         ("bert", {}, PRICES, torch.float16),
     ],
@@ -89,7 +87,7 @@ def test_the_adapter_on_the_base_model_equals_the_merged_model(ipfs, tmp_path, m
     stored = safetensors.torch.load_file(tmp_path / "model.safetensors")
     assert max(stored.values(), key=torch.numel).dtype is dtype
     tokens = torch.tensor([[2, 7, 5, 256, 3]])
-    inputs = {"input_ids": tokens} | ({"decoder_input_ids": tokens} if kind == "t5" else {})
+    inputs = {"input_ids": tokens}
     offset = recipe.output_scaling[1] if recipe.output_scaling else 0
     expected = merged.float()(**inputs).logits - offset
     tolerance = 1e-5 if dtype is torch.float32 else 1e-2

@@ -76,7 +76,7 @@ def _run_transformers(folder: Path, recipe: TransformersRecipe, rows: Iterator[R
     if recipe.task is Task.TRANSCRIPTION:
         with library_errors("transcribe the test set"):
             return list(_transcribe(model, folder, recipe, rows))
-    options = TrainingOptions()  # the export holds the job's limits and languages
+    options = TrainingOptions()  # the export holds the job's limits
     preprocessor = finetuning.preprocessor_of(recipe.task)(model, folder, recipe.columns, options, ignore)
     with library_errors("run the model on the test set"):
         runner = _Runner(recipe, preprocessor, preprocessor.prepare())
