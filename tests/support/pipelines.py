@@ -19,7 +19,5 @@ def predict(task: Task, folder: Path, inputs: Sequence[Any]) -> list[str]:
 
 
 def _describe_scores(task: Task, scores: list[dict[str, Any]]) -> str:
-    if task is Task.REGRESSION:
-        return f"{scores[0]['score']:.4g}"
     chosen = [each for each in scores if each["score"] > 0.5] if task is Task.MULTI_LABEL else scores[:1]
     return ", ".join(f"{each['label']} ({each['score']:.0%})" for each in chosen)

@@ -5,7 +5,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.system import terminal
 
 SUPPORTED_TASKS = (
-    "text, multi-label, token or image classification, regression on texts, language modeling and chat, "
+    "text, multi-label, token or image classification, language modeling and chat, "
     "transcription with Whisper, or classification and regression on tables"
 )
 """What jobs can train, for the errors that refuse anything else."""
@@ -43,3 +43,12 @@ def spell_option(option: str, *values: str) -> str:
 def no_effect(option: str, lacking: str) -> InvalidDataError:
     """Return the error for an option that needs something, such as "images", which the data is `lacking`."""
     return InvalidDataError(f"{option} has no effect, because the data has no {lacking}", remedy=f"remove {option}")
+
+
+def unsupported(task: str, remedy: str) -> InvalidDataError:
+    """Return the error for data that is meant for a `task` which no job can train, such as "preference pairs"."""
+    return InvalidDataError(
+        f"the data looks like {task}, which Hydra does not support",
+        expected=f"data for {SUPPORTED_TASKS}",
+        remedy=remedy,
+    )

@@ -110,7 +110,7 @@ def label_column(columns: Sequence[Column], kind: LabelKind) -> Column:
         raise InvalidRequestError(
             f"the label {labels[0].name!r} is of the kind {labels[0].kind}, but this model and task need {kind}",
             expected=SUPPORTED_TASKS,
-            remedy=f"import the data with --label-kind {kind}, or write the loss yourself, in Python",
+            remedy="label the rows with a few classes; to predict a number from a table, pass --model mlp",
         )
     return labels[0]
 

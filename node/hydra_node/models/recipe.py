@@ -82,7 +82,6 @@ class Task(StrEnum):
         "multi-label-classification",
         Traits("labeling:MultiLabel", "categories", problem_type=_SEVERAL_CLASSES),
     )
-    REGRESSION = "regression", Traits("labeling:Regression", "number", problem_type="regression")
     TOKEN_CLASSIFICATION = (
         "token-classification",
         Traits("labeling:Tagging", "tags", "TOKEN_CLASSIFICATION", "token-classification"),
@@ -152,7 +151,6 @@ class PromptFormat(StrEnum):
 class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     """A transformers model, whose config and tokenizer or image processor are next to the recipe.
 
-    `output_scaling` is the factor and the offset that turn a regression's output into the unit of its labels.
     `trained_tokens` are the IDs whose rows of the output layer are trained along with LoRA adapters.
     `dtype` is that of the base model's checkpoint, and so that of the export.
     `columns` are those of the source data, and `prompt_format` says how a language model has read them.
@@ -161,7 +159,6 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     task: Task
     lora: Annotated[int, msgspec.Meta(ge=0, le=MAX_LORA_RANK)] = 0
     head_only: bool = False
-    output_scaling: tuple[float, float] | None = None
     trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
     dtype: FloatType = FloatType.FLOAT32
     columns: tuple[Column, ...] = ()

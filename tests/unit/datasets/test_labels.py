@@ -45,9 +45,9 @@ WORDS, TAGS = ["Ann", "isn't", ","], ["B-PER", "O", "O"]
         (labeled("7%", "19%"), {}, "category", ["7%", "19%"]),
         (labeled(1, 5, name="rating"), {}, "category", ["1", "5"]),
         (labeled("spam", "ham", name="target"), {}, "category", ["spam", "ham"]),
-        (labeled(1, 5), {"label_kind": "number"}, "number", [1, 5]),
-        ("sentence1,sentence2,score\na,b,0.5\nc,d,4\n", {}, "number", [0.5, 4]),
-        ("text;label\na;1,5\n", {"label_kind": "number"}, "number", [1.5]),
+        ("size,label\n3,1\n4,5\n", {"label_kind": "number"}, "number", [1, 5]),
+        ("size,score\n3,0.5\n7,4\n", {}, "number", [0.5, 4]),
+        ("size;label\n3;1,5\n", {"label_kind": "number"}, "number", [1.5]),
         ([{"id": 1, "tokens": WORDS, "pos_tags": [1, 2, 3], "ner_tags": TAGS}], {}, "tags", [TAGS]),
         ([{"tokens": str(WORDS), "tags": str(TAGS)}], {}, "tags", [TAGS]),
         ([{"sentence": " ".join(WORDS), "labels": " ".join(TAGS)}], {}, "tags", [TAGS]),
@@ -88,7 +88,7 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
         (labeled("Paris, France", "Lyon, France"), "one class or several.*--label-kind"),
         (labeled("a b", "a", "b"), "one class or several"),
         (labeled("1,2", "1", "2"), "a number or a list"),
-        (labeled(*range(1000, 9000, 100)), "80 different whole numbers.*regression"),
+        ([{"size": n % 7, "label": n} for n in range(1000, 9000, 100)], "80 different whole numbers.*regression"),
         (labeled(*(f"answer{n}" for n in range(30))), "its own label"),
         (labeled([0, 1, 1], [1, 0]), "a value for each class"),
         (labeled([1, -1, -1], [-1, 1, 1]), "a value for each class"),
@@ -110,6 +110,20 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
 def test_unclear_and_unsupported_data_is_refused(read, rows, reason):
     with pytest.raises(InvalidDataError, match=reason):
         read(rows)
+
+
+@pytest.mark.parametrize(
+    ("rows", "options"),
+    [
+        ("sentence1,sentence2,score\na,b,0.5\nc,d,4\n", {}),
+        (labeled(*range(1000, 9000, 100)), {}),
+        (labeled(*range(100), name="score"), {}),
+        (labeled(1, 5), {"label_kind": "number"}),
+    ],
+)
+def test_a_number_is_not_predicted_from_texts(read, rows, options):
+    with pytest.raises(InvalidDataError, match=r"texts with a number.*not support.*on tables.*a few whole numbers"):
+        read(rows, **options)
 
 
 def test_empty_cells_are_skipped_on_request(read):

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Sequence
 
 from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
-from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError, no_effect, spell_option
+from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option, unsupported
 from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels, row_flags
 from hydra_node.datasets.readers.profile import ColumnProfile
 
@@ -45,6 +45,7 @@ _OTHER_TASKS = {
     "pairs for training embeddings": ({"anchor", "positive"}, {"query", "positive"}, {"query", "pos"}),
     "extractive question answering": ({"context", "question", "answers"},),
 }
+_NAME_COLUMNS = "to train one of these on a table, name its columns with --text, --label, --prompt or --completion"
 
 Profiles = dict[str, ColumnProfile]
 Roles = dict[str, tuple[Kind, Role]]
@@ -109,6 +110,13 @@ def _without_audio(
     if not label:
         return roles
     kind = options.label_kind or _label_kind(profiles, label, roles, label in declared)
+    texts = [name for name, (input_kind, _) in roles.items() if input_kind == "text"]
+    if kind == "number" and texts:
+        raise unsupported(
+            f"texts with a number to predict ({label!r})",
+            "round the labels to a few whole numbers, such as 1 to 5, or pass --label-kind category if they stand for "
+            f"classes; to learn from a table's other columns, pass {spell_option('--drop', *texts)}",
+        )
     if kind == "tags":
         roles = {_single(list(roles), "--text"): ("words", "input")}
     return roles | {label: (kind, "label")}
@@ -144,7 +152,8 @@ def _label_kind(profiles: Profiles, label: str, inputs: Roles, has_known_classes
     has_words = any(
         kind == "text" and (profiles[name].has_lists or name.lower() in _WORDS) for name, (kind, _) in inputs.items()
     )
-    return labels.infer_kind(label, profiles[label], has_words=has_words)
+    has_texts = any(kind == "text" for kind, _ in inputs.values())
+    return labels.infer_kind(label, profiles[label], has_words=has_words, has_texts=has_texts)
 
 
 def find_label(profiles: Profiles, options: ReadOptions) -> str:
@@ -326,21 +335,13 @@ def _refuse_other_tasks(profiles: Profiles) -> None:
     """Recognize data that jobs cannot train on, which could otherwise pass for plain text."""
     names = {name.lower() for name, profile in profiles.items() if profile.kind != "number"}
     if names.intersection(_ANNOTATIONS) and "text" in names and not any(_named(profiles, tier) for tier in LABELS):
-        raise _unsupported("spans or other structured annotations")
+        raise unsupported("spans or other structured annotations", _NAME_COLUMNS)
     for task, layouts in _OTHER_TASKS.items():
         if any(layout <= names for layout in layouts):
-            raise _unsupported(task)
+            raise unsupported(task, _NAME_COLUMNS)
     for name, profile in profiles.items():
         if name.lower() == "audio" and profile.first.keys() & {"nested", "array"}:
             raise InvalidDataError(
                 f"column {name!r} holds no readable speech",
                 expected='paths of audio files, their bytes, or {"array": [...], "sampling_rate": 16000}',
             )
-
-
-def _unsupported(task: str) -> InvalidDataError:
-    return InvalidDataError(
-        f"the data looks like {task}, which Hydra does not support",
-        expected=f"data for {SUPPORTED_TASKS}",
-        remedy="to train one of these on a table, name its columns with --text, --label, --prompt or --completion",
-    )

@@ -21,15 +21,15 @@ _FEW_CLASSES = 20
 _ENTITY_TAGS = re.compile(r"((O|[BIES]-\S+) ){2}")
 _AMOUNT = re.compile(r"-?[$€£¥₹]\s?[\d,.]+|[-+]?[\d,.]+\s?[$€£¥₹%]")
 _STRUCTURE = re.compile(r"""\[?\s*\{\s*["']|\[\s*\[""")
-_AS_NUMBER = "--label-kind number for regression"
+_AS_NUMBER = "--label-kind number for regression on a table"
 _AS_SEVERAL = "--label-kind categories for several classes per row"
 _IGNORED_TAG = "-100"  # by the convention of transformers
 _YES = ("1", "true", "True", "TRUE")
 _NO = ("0", "false", "False", "FALSE")
 
 
-def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool) -> LabelKind:
-    """Return what the label column `name` holds, given whether the input is a list of words.
+def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool, has_texts: bool) -> LabelKind:
+    """Return what the label column `name` holds, given whether the input is a list of words, or has texts.
 
     Raises:
         InvalidDataError: The values allow more than one reading.
@@ -46,10 +46,12 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool) -> LabelKi
     if profile.counts["list"]:
         return _kind_of_lists(name, profile)
     if profile.kind == "number":
-        return _kind_of_numbers(name, profile)
+        return _kind_of_numbers(name, profile, has_texts=has_texts)
     amounts = [each for each in profile.names if _AMOUNT.fullmatch(each)]
     if len(amounts) > max(_FEW_CLASSES, len(profile.names) / 2):
-        raise _ambiguous(name, f"{min(amounts)!r} may be a number with a unit", "plain numbers for regression")
+        raise _ambiguous(
+            name, f"{min(amounts)!r} may be a number with a unit", "plain numbers for regression on a table"
+        )
     if _joins_classes(name, profile.names):
         return "categories"
     if len(profile.names) > max(_FEW_CLASSES, 0.9 * profile.scalars):
@@ -65,7 +67,7 @@ def _kind_of_lists(name: str, profile: ColumnProfile) -> LabelKind:
     return "category"
 
 
-def _kind_of_numbers(name: str, profile: ColumnProfile) -> LabelKind:
+def _kind_of_numbers(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKind:
     with_comma = [each for each in profile.names if "," in each]
     if with_comma and all(each.count(",") == 1 for each in with_comma):
         raise _ambiguous(name, f"{min(with_comma)!r} may be a number or a list", f"{_AS_NUMBER}, {_AS_SEVERAL}")
@@ -76,9 +78,9 @@ def _kind_of_numbers(name: str, profile: ColumnProfile) -> LabelKind:
     distinct = len(profile.names)
     if distinct <= _FEW_CLASSES:
         return "category"
-    if name.lower() in SCORE_NAMES:
-        return "number"
     are_indices = profile.low in (0, 1) and profile.high < 2 * distinct
+    if name.lower() in SCORE_NAMES or (has_texts and not are_indices):
+        return "number"
     if not are_indices:
         raise _ambiguous(name, f"it has {distinct:,} different whole numbers", _AS_NUMBER)
     return "category"

@@ -62,7 +62,6 @@ def predict(path):
 _ANSWERS = {
     "category": "    return model.config.id2label[scores.argmax().item()]\n",
     "categories": "    return [name for index, name in model.config.id2label.items() if scores[index] > 0]\n",
-    "number": "    return scores.item()\n",
 }
 _TAG_WORDS = """
 def predict(words):  # a tag for each word in the list, or None beyond the length limit

@@ -284,15 +284,6 @@ def output_layer(model: Any) -> Any:
     return [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
 
 
-def scale_output(model: Any, factor: float, offset: float) -> None:
-    """Change a model's last layer so that each output y becomes `factor * y + offset`. An offset needs a bias."""
-    layer = output_layer(model)
-    with torch.no_grad():
-        layer.weight.mul_(factor)
-        if layer.bias is not None:
-            layer.bias.mul_(factor).add_(offset)
-
-
 def choose_lora_rank(model: Any) -> int:
     """Return the LoRA rank for a pretrained model, or 0 if it is small or mostly convolutional."""
 

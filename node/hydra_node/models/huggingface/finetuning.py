@@ -33,7 +33,7 @@ from hydra_node.models.hyperparameters import (
     schedule,
     validation_size,
 )
-from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names, label_column
+from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.splitting import EncodedRow, split_rows
 from hydra_node.system.terminal import pluralize
@@ -108,7 +108,6 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         task,
         options.lora or 0,
         options.head_only,
-        preprocessor.output_scaling,
         tokens,
         dtype,
         data.used_columns(),
@@ -168,7 +167,7 @@ def _infer_task(columns: Sequence[Column]) -> Task:
     for task in Task:
         if task.traits.label_kind in label_kinds:
             return task
-    return Task.CAUSAL_LM
+    return Task.TEXT_CLASSIFICATION if label_kinds else Task.CAUSAL_LM
 
 
 def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
@@ -176,8 +175,6 @@ def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
     kind = task.traits.label_kind
     if kind is None:
         return ()
-    if kind == "number":
-        return (label_column(columns, kind).name,)
     return class_names(columns, kind)
 
 

@@ -7,7 +7,7 @@ tensors match the config, and which adapter belongs to which of them. Each tenso
 import math
 import shutil
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
@@ -57,8 +57,6 @@ def save_transformers(
     config = pretrained.parse_config(files["config.json"])
     with pretrained.library_errors("save the model"), torch.no_grad():
         model = _Model.build(recipe, config, tensors)
-        if recipe.output_scaling:
-            model.scale_output(*recipe.output_scaling)
         if recipe.lora:
             model.add_adapters()
             model.save_adapters(folder / ADAPTER_FOLDER)
@@ -86,7 +84,6 @@ class _Model:
         stored_names: The name in `file` of each tensor. Elsewhere, names are those of the model without adapters.
         skeleton: The model, with placeholders for its weights.
         placeholders: The model's tensors that a checkpoint holds. Tied ones appear once.
-        scaled: The output layer's tensors, if they were scaled.
         adapted: peft's wrapper of the skeleton, once there is one.
     """
 
@@ -95,7 +92,6 @@ class _Model:
     stored_names: Mapping[str, str]
     skeleton: Any
     placeholders: Mapping[str, Tensor]
-    scaled: dict[str, Tensor] = field(default_factory=dict)
     adapted: Any = None
 
     @classmethod
@@ -119,14 +115,6 @@ class _Model:
         placeholders |= dict(skeleton.named_parameters())
         return cls(recipe, file, stored_names, skeleton, placeholders)
 
-    def scale_output(self, factor: float, offset: float) -> None:
-        """Change the last layer so that each output y becomes `factor * y + offset`."""
-        own = set(base_model.output_layer(self.skeleton).parameters())
-        self.scaled = {name: each for name, each in self.placeholders.items() if each in own}
-        for name, parameter in self.scaled.items():
-            parameter.data = self._read(self.stored_names[name]).float()
-        base_model.scale_output(self.skeleton, factor, offset)
-
     def add_adapters(self) -> None:
         """Add the trained adapters to the skeleton."""
         self.adapted = base_model.select_trainable(self.skeleton, self.recipe)
@@ -139,15 +127,14 @@ class _Model:
         config = self.skeleton.config
         config.architectures = [type(self.skeleton).__name__]
         for part in filter(None, (config, *(getattr(config, name) for name in config.sub_configs))):
-            # A regression is loaded in float32, because a score in 16 bits would have only two or three digits.
-            part.dtype = torch.float32 if self.scaled else dtype
+            part.dtype = dtype
         config.save_pretrained(folder)
 
-        # A scaled output may exceed float16, and some architectures name further weights that need all 32 bits.
+        # Some architectures name weights that need all 32 bits.
         sensitive = getattr(self.skeleton, "_keep_in_fp32_modules_strict", None) or ()
         templates = {}
         for name, placeholder in self.placeholders.items():
-            keeps_type = name in self.scaled or any(part in name for part in sensitive)
+            keeps_type = any(part in name for part in sensitive)
             is_rounded = placeholder.is_floating_point() and not keeps_type
             templates[name] = placeholder.to("meta", dtype if is_rounded else placeholder.dtype)
         _write_tensors(folder / WEIGHTS_FILE, templates, self._merged)
@@ -178,8 +165,6 @@ class _Model:
 
     def _merged(self, name: str) -> Tensor:
         """Return a tensor with what its adapter learned. The sum is in float32, so that it is rounded only once."""
-        if name in self.scaled:
-            return self.scaled[name]
         tensor = self._read(self.stored_names[name])
         if self._has_trained_rows(self.placeholders[name]):
             tokens = torch.tensor(self.recipe.trained_tokens)

@@ -25,7 +25,6 @@ from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 from tests.integration.roles.sponsor.test_tasks import ROWS
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.model_cards import predictions
-from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model
 
 SIZES = {"ant": -5, "cat": 0, "dog": 5}
@@ -165,16 +164,6 @@ def test_a_row_is_right_only_if_all_its_labels_are(ipfs, task, unknown):
     rows = [*taught, taught[0] | {label: taught[1][label]}, taught[0] | {label: unknown}]
     [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), (), ReadOptions()), print)
     assert outcome.overall.score.value == len(taught) / len(rows)
-
-
-@pytest.mark.slow
-def test_a_regression_has_its_error_in_the_unit_of_the_label(ipfs):
-    trained, _ = train(ipfs, "bert", write("data.json", ROWS[Task.REGRESSION] * 10), steps=5)
-    holdout = Holdout(write("held.json", [{"text": "bad", "score": 2000}]), (), ReadOptions())
-    [outcome] = measure(ipfs, [trained], holdout, print)
-    export.write_folder(ipfs, trained, Path("out"))
-    [given] = predict(Task.REGRESSION, Path("out"), ["bad"])
-    assert outcome.overall.score.value == pytest.approx(2000 - float(given), abs=1)
 
 
 @pytest.mark.slow

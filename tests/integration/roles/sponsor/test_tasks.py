@@ -33,7 +33,7 @@ from tests.support.training.validation import measured
 # The task that each kind of data gets by default. A task that only `--task` selects needs no entry.
 ROWS: dict[Task, list[dict]] = {
     Task.MULTI_LABEL: [{"text": text, "label": text.replace(" ", ",")} for text in ("good film", "good", "film")],
-    Task.REGRESSION: [{"text": "good film", "score": 900.5}, {"text": "bad", "score": 700}],
+    Task.TEXT_CLASSIFICATION: [{"text": "good film", "rating": 5}, {"text": "bad", "rating": 1}],
     Task.TOKEN_CLASSIFICATION: [
         {"tokens": ["good", "film"], "tags": ["O", "B-THING"]},
         {"tokens": ["film", "very-bad"], "tags": ["B-THING", "O"]},
@@ -68,7 +68,6 @@ def test_every_task_learns(ipfs, draft, tmp_path, task):
     """A new task gets a model for its head, and rows for its kind of label."""
     model = {"CAUSAL_LM": "gpt2", "IMAGE_CLASSIFICATION": "vit"}.get(task.traits.head, "bert")
     rows = {each.traits.label_kind: ROWS[each] for each in ROWS}
-    rows["category"] = [{"text": word, "label": word} for word in ("good", "bad")]
     if model == "vit":
         write_files(tmp_path, {"red.png": picture("red"), "blue.png": picture("blue")})
         rows["category"] = [{"image": f"{color}.png", "label": color} for color in ("red", "blue")]
@@ -88,7 +87,7 @@ def test_a_named_task_decides_how_labels_are_read(draft):
 
 
 def test_lora_is_the_default_unless_the_model_is_small_or_convolutional(draft, monkeypatch, tmp_path):
-    rows = ROWS[Task.REGRESSION]
+    rows = ROWS[Task.TEXT_CLASSIFICATION]
     assert draft("bert", rows).recipe.describe() == "all weights"
     monkeypatch.setattr(base_model, "SMALL_MODEL", 0)
     assert draft("bert", rows).recipe.describe() == "LoRA rank 8"
@@ -116,8 +115,8 @@ def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config
     ("task", "model", "answer"),
     [
         (Task.MULTI_LABEL, "bert", {"good", "film"}),
-        (Task.REGRESSION, "bert", 900.5),
-        (Task.REGRESSION, "gpt2", 900.5),
+        (Task.TEXT_CLASSIFICATION, "bert", "5"),
+        (Task.TEXT_CLASSIFICATION, "gpt2", "5"),
         (Task.TOKEN_CLASSIFICATION, "bert", "film: THING"),
     ],
 )
@@ -144,11 +143,8 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
     )
     assert PlainModel(out, data).evaluate()["loss"] == pytest.approx(metrics["after"]["loss"], abs=0.01)
     [given] = predict(task, out, ["good film"])
-    if task is Task.REGRESSION:
-        assert float(given) == pytest.approx(answer, abs=20)
-        continued = open_program(ipfs, store_program(ipfs, draft(out, rows), TrainingOptions()))
-        loss = evaluate(continued, continued.read_parameters(), validation).loss
-        assert loss == pytest.approx(metrics["after"]["loss"], abs=1e-3)
+    if task is Task.TEXT_CLASSIFICATION:
+        assert given.split()[0] == answer
     elif task is Task.MULTI_LABEL:
         assert set(given.split()[::2]) == answer
     else:
@@ -165,7 +161,6 @@ AMHARIC = "ውሃው ዛሬ ንጹህ ነው"
     ("model", "row", "column", "shown"),
     [
         ("bert", {"text": "good film"}, "text", r"\[CLS] good film \[SEP] -> \[\[[ab]]]"),
-        ("bert", {"text": "good", "label": 7.5}, "text", r".* -> \[\[7.5]]"),
         ("bert", {"text": "good", "label": ["a", "b"]}, "text", r".* -> \[\[a, b]]"),
         ("bert", {"tokens": "very very good film", "label": "O O O B-X"}, "tokens", r".* film\[\[B-X]] \[SEP]"),
     ],

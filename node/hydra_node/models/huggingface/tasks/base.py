@@ -31,7 +31,6 @@ class Preprocessor(ABC):
         options: The sponsor's choices.
         note: Receives decisions that the sponsor should know of.
         processor: The tokenizer, or the processor of images or speech, to be saved with the model.
-        output_scaling: As in `TransformersRecipe`.
         prompt_format: As in `TransformersRecipe`.
         fixed_tokens: As in `Draft`.
         targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
@@ -45,7 +44,6 @@ class Preprocessor(ABC):
     options: TrainingOptions
     note: Note
     processor: Any = None
-    output_scaling: tuple[float, float] | None = None
     prompt_format: PromptFormat = PromptFormat.PLAIN
     fixed_tokens: int = 0
     targets: int = 0

@@ -1,4 +1,4 @@
-"""Tasks that label a text: with a class, several classes, a number, or a tag for each word."""
+"""Tasks that label a text: with a class, several classes, or a tag for each word."""
 
 import math
 from collections.abc import Iterator
@@ -9,14 +9,12 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.datasets.columns import Row, with_role
+from hydra_node.datasets.columns import Row
 from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_loss
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.heads import plan_head
 from hydra_node.models.huggingface.tasks.base import Batch, required
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.options import InvalidRequestError
-from hydra_node.models.recipe import Task
 from hydra_node.models.sample_text import mark, shorten
 
 
@@ -90,39 +88,6 @@ class MultiLabel(TextClassification):
         losses = functional.binary_cross_entropy_with_logits(logits, batch["label"], reduction="none")
         mistakes = ((logits > 0).float() != batch["label"]).float().sum(dim=1)
         return {"loss": losses.mean(dim=1), "correct": (mistakes == 0).float()}
-
-
-class Regression(TextClassification):
-    """A number. It is standardized, so that one learning rate suits ratings and prices; the export undoes that."""
-
-    output_scaling: tuple[float, float]
-
-    def prepare(self) -> list[Feed]:
-        [self._column] = with_role(self.columns, "label")
-        scale, offset = self._column.scale, self._column.mean
-        if base_model.output_layer(self.model).bias is None:
-            scale, offset = math.hypot(scale, offset), 0.0  # the exported head could not add the mean back
-        self.output_scaling = scale, offset
-        if plan_head(base_model.read_config(self.folder), Task.REGRESSION, [self._column.name]).is_unchanged:
-            base_model.scale_output(self.model, 1 / scale, -offset / scale)
-        self.note(f"the loss measures {self._column.name!r} in units of {scale:.4g}")
-        return super().prepare()
-
-    def label_feed(self) -> Feed:
-        return Feed(name="label", dtype="float32")
-
-    def label(self, row: Row) -> Any:
-        scale, offset = self.output_scaling
-        return (required(row, self._column.name) - offset) / scale
-
-    def _describe_label(self, label: Any) -> str:
-        scale, offset = self.output_scaling
-        return f"{label.item() * scale + offset:.6g}"
-
-    @staticmethod
-    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
-        error = model(**text_inputs(model, batch)).logits[:, 0] - batch["label"]
-        return {"loss": error * error}
 
 
 class Tagging(TextPreprocessor):

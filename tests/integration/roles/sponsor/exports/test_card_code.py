@@ -29,7 +29,6 @@ def score(row):
 SCORES = {
     Task.TEXT_CLASSIFICATION: "score = lambda row: predict(row['premise'], row['hypothesis']) == row['label']",
     Task.MULTI_LABEL: "score = lambda row: set(predict(row['text'])) == set(row['label'].split(','))",
-    Task.REGRESSION: "score = lambda row: abs(predict(row['text']) - row['score'])",
     Task.TOKEN_CLASSIFICATION: (
         "score = lambda row: all(tag in (None, true) for tag, true in zip(predict(row['tokens']), row['tags']))"
     ),
@@ -58,7 +57,6 @@ def make_row(task, folder, number):
     return {
         Task.TEXT_CLASSIFICATION: {"premise": text, "hypothesis": " ".join(words[:3]), "label": words[0]},
         Task.MULTI_LABEL: {"text": text, "label": ",".join(sorted(set(words[:2])))},
-        Task.REGRESSION: {"text": text, "score": 5000.5 + 300 * WORDS.index(words[0])},
         Task.TOKEN_CLASSIFICATION: {"tokens": [f"{w} very" for w in words], "tags": [f"B-{w}" for w in words]},
     }.get(task, {"prompt": text, "completion": words[0]})
 
@@ -68,7 +66,6 @@ def make_row(task, folder, number):
     [
         (Task.TEXT_CLASSIFICATION, "bert", {"max_length": 12}),
         (Task.MULTI_LABEL, "bert", {"max_length": 6}),
-        (Task.REGRESSION, "llama", {"max_length": 12, "lora": 0}),
         (Task.TOKEN_CLASSIFICATION, "bert", {"max_length": 12}),
         (Task.IMAGE_CLASSIFICATION, "resnet", {"image_size": 24, "lora": 0}),
         (Task.CAUSAL_LM, "gpt2", {}),
@@ -95,7 +92,7 @@ def test_the_cards_code_reproduces_the_cards_score(tmp_path, monkeypatch, task, 
     scoring = f"{SCORES.get(task, RESPONSE_LOSS)}\nresult = [score(row) for row in inputs]"
     score = np.mean(run_card_code(tmp_path / "out", scoring, rows[90:]))
     results = card.partition("## Results by group")[2]
-    stated, percent = re.search(r"(?:accuracy|absolute error|loss per token) ([\d.]+)(%?)", results).groups()
+    stated, percent = re.search(r"(?:accuracy|loss per token) ([\d.]+)(%?)", results).groups()
     last_digit = 10 ** -len(stated.partition(".")[2])
     assert 0 < score * (100 if percent else 1) == pytest.approx(float(stated), abs=0.51 * last_digit)
 

@@ -27,7 +27,6 @@ def rows_of(task, classes):
         return {
             Task.TEXT_CLASSIFICATION: {"text": text, "label": name},
             Task.MULTI_LABEL: {"text": text, "label": ",".join(sorted(set(words)))},
-            Task.REGRESSION: {"text": text, "score": 100.5 * len(text)},
             Task.TOKEN_CLASSIFICATION: {"tokens": words, "tags": [f"B-{word}" for word in words]},
             Task.IMAGE_CLASSIFICATION: {"image": f"{name}.png", "label": name},
             Task.TRANSCRIPTION: {"audio": f"{name}.wav", "text": text},
@@ -59,7 +58,7 @@ def test_a_second_job_starts_at_the_loss_and_the_scores_of_the_first(workshop, t
     ended = evaluate(first, trained, open_samples(workshop.ipfs, first)).loss
     started = evaluate(second, second.read_parameters(), open_samples(workshop.ipfs, second)).loss
     assert started == pytest.approx(ended, rel=3e-3)
-    if task.traits.label_kind in (None, "number"):
+    if task.generates:
         return
 
     expected = scores_by_name(getattr(transformers, task.traits.auto_class).from_pretrained(out), task)

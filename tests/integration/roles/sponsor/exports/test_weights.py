@@ -28,10 +28,6 @@ CLASSES = (
     [TEXT, Column("label", "category", "label", names=("a", "b", "c"))],
     [{"text": "very " * n + "good", "label": n % 3} for n in range(8)],
 )
-PRICES = (
-    [TEXT, Column("price", "number", "label", mean=300_000.0, scale=1000.0)],
-    [{"text": "very " * n + "good", "price": 300_000.0 + 500 * n} for n in range(8)],
-)
 ANSWERS = (
     [Column("question", "text", "prompt"), Column("answer", "text", "completion")],
     [{"question": "very " * n + "good", "answer": "yes"} for n in range(8)],
@@ -70,7 +66,7 @@ def load_as_the_card_says(recipe, base):
         ("llama", {"tie_word_embeddings": False}, ANSWERS, torch.float32),
         ("gpt2", {}, ANSWERS, torch.float32),
         ("bert", {}, CLASSES, torch.float32),
-        ("bert", {}, PRICES, torch.float16),
+        ("bert", {}, CLASSES, torch.float16),
     ],
 )
 def test_the_adapter_on_the_base_model_equals_the_merged_model(ipfs, tmp_path, monkeypatch, kind, config, data, dtype):
@@ -83,15 +79,14 @@ def test_the_adapter_on_the_base_model_equals_the_merged_model(ipfs, tmp_path, m
     monkeypatch.chdir(tmp_path)
     adapted = load_as_the_card_says(recipe, base).float()
     merged = type(adapted.get_base_model()).from_pretrained(tmp_path)
-    assert merged.dtype is (torch.float32 if recipe.output_scaling else dtype)
+    assert merged.dtype is dtype
     stored = safetensors.torch.load_file(tmp_path / "model.safetensors")
     assert max(stored.values(), key=torch.numel).dtype is dtype
     tokens = torch.tensor([[2, 7, 5, 256, 3]])
     inputs = {"input_ids": tokens}
-    offset = recipe.output_scaling[1] if recipe.output_scaling else 0
-    expected = merged.float()(**inputs).logits - offset
+    expected = merged.float()(**inputs).logits
     tolerance = 1e-5 if dtype is torch.float32 else 1e-2
-    assert (adapted(**inputs).logits - offset - expected).abs().max() <= tolerance * expected.abs().max()
+    assert (adapted(**inputs).logits - expected).abs().max() <= tolerance * expected.abs().max()
 
 
 def test_weights_are_rounded_once_and_stay_tied(ipfs, tmp_path):

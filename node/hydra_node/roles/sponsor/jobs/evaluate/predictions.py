@@ -32,8 +32,6 @@ def metric_of(recipe: KnownRecipe) -> Metric:
     """Return how a model is judged. A row with several classes or tags is accurate only if all of them are."""
     if isinstance(recipe, TransformersRecipe) and recipe.task.generates:
         return Metric.WORD_ERROR if recipe.task is Task.TRANSCRIPTION else Metric.LOSS
-    if isinstance(recipe, TransformersRecipe) and recipe.task is Task.REGRESSION:
-        return Metric.ERROR
     if isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
         return Metric.ERROR
     return Metric.ACCURACY
@@ -128,9 +126,6 @@ class _Runner:
         match metric_of(self.recipe):
             case Metric.LOSS:
                 return loss / targets
-            case Metric.ERROR:
-                scale, _ = self.preprocessor.output_scaling
-                return math.sqrt(loss) * float(scale)
             case _:
                 return float(sum(float(each["correct"]) for each in results) == targets)
 

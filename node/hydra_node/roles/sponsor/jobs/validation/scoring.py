@@ -19,7 +19,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.preview import Preview
-from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
+from hydra_node.models.recipe import NetworkRecipe, Recipe, TransformersRecipe
 from hydra_node.models.saving import read_recipe
 from hydra_node.protocol.jobs.job import checkpoint_limit
 from hydra_node.roles.sponsor.jobs.validation.curve import MAX_SAMPLES, Criterion, CurvePoint, ValidationCurve
@@ -57,7 +57,7 @@ class CheckpointScorer:
         point = CurvePoint(step * program.spec.inner_steps, str(checkpoint), _if_finite(result.loss))
         if all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values()):
             point = replace(point, accuracy=_if_finite(result.accuracy))
-        if not isinstance(self.recipe, ModuleRecipe) and self.recipe.output_scaling:
+        if isinstance(self.recipe, NetworkRecipe) and self.recipe.output_scaling:
             scale, _ = self.recipe.output_scaling
             error = math.sqrt(abs(result.loss)) * scale  # a stranger's program can return any loss
             point = replace(point, rmse=_if_finite(error))
