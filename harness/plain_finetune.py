@@ -3,7 +3,6 @@
 It takes the source rows, hyperparameters and initial weights of a job, and does its own preprocessing.
 """
 
-import itertools
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -28,7 +27,6 @@ CLASSES: dict[Task, Any] = {
     Task.CAUSAL_LM: transformers.AutoModelForCausalLM,
     Task.TEXT_CLASSIFICATION: transformers.AutoModelForSequenceClassification,
     Task.MULTI_LABEL: transformers.AutoModelForSequenceClassification,
-    Task.TOKEN_CLASSIFICATION: transformers.AutoModelForTokenClassification,
     Task.IMAGE_CLASSIFICATION: transformers.AutoModelForImageClassification,
 }
 Example = dict[str, Any]
@@ -122,14 +120,13 @@ class PlainModel:
         """Yield model inputs of similar length, each with its number of predicted labels or tokens."""
         examples = [self._example(*each) for each in rows]
         examples.sort(key=lambda example: -len(example.get("input_ids", ())))
-        per_token = self.generative or self.task is Task.TOKEN_CLASSIFICATION
-        pad = transformers.DataCollatorForSeq2Seq if per_token else transformers.DataCollatorWithPadding
+        pad = transformers.DataCollatorForSeq2Seq if self.generative else transformers.DataCollatorWithPadding
         collate: Any = torch.utils.data.default_collate if self.vision else pad(self.processor)
         while examples:
             size = MICRO_BATCH if self.vision else max(1, MICRO_BATCH_TOKENS // len(examples[0]["input_ids"]))
             batch, examples = collate(examples[:size]), examples[size:]
             labels = batch["labels"][:, 1:] if self.task is Task.CAUSAL_LM else batch["labels"]
-            targets = int((labels != IGNORE).sum()) if per_token else len(labels)
+            targets = int((labels != IGNORE).sum()) if self.generative else len(labels)
             if targets:
                 yield batch, targets
 
@@ -142,19 +139,13 @@ class PlainModel:
         if column.kind == "category":
             return ids[column.names[value]]
         classes = [ids[column.names[index]] for index in value]
-        return classes if column.kind == "tags" else [float(index in classes) for index in range(len(ids))]
+        return [float(index in classes) for index in range(len(ids))]
 
     def _example(self, row: Row, window: int) -> Example:
         limit = {"truncation": True, "max_length": self.data.max_length}
         if self.task is Task.CAUSAL_LM:
             return self._language_example(row, window)
         label = self._label(row)
-        if self.task is Task.TOKEN_CLASSIFICATION:
-            [[first, *others]] = self._values(row, "input", "words")
-            # Byte-level tokenizers need the space before a word, and the others ignore it.
-            encoded = self.processor([first, *(f" {word}" for word in others)], is_split_into_words=True, **limit)
-            pairs = itertools.pairwise([None, *encoded.word_ids()])
-            return {**encoded, "labels": [IGNORE if word in (None, last) else label[word] for last, word in pairs]}
         if self.vision:
             image = images.decode(*self._values(row, "input", "image"))
             return {"pixel_values": self.processor(image, return_tensors="pt")["pixel_values"][0], "labels": label}

@@ -12,9 +12,6 @@ from hydra_node.models.recipe import Task
 def predict(task: Task, folder: Path, inputs: Sequence[Any]) -> list[str]:
     name: Any = task.traits.pipeline
     pipeline = transformers.pipeline(name, model=str(folder), dtype="float32")
-    if task is Task.TOKEN_CLASSIFICATION:
-        found = (pipeline(text, aggregation_strategy="first") for text in inputs)
-        return [", ".join(f"{each['word']}: {each['entity_group']}" for each in entities) for entities in found]
     return [_describe_scores(task, scores) for scores in pipeline(list(inputs), truncation=True, top_k=None)]
 
 

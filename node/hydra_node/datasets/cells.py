@@ -6,7 +6,7 @@
     array       its elements in C order
     image       the height and the width as uint16, then the rows of gray or RGB pixels
     audio       int16 samples at 16 kHz
-    words, categories, tags, messages      a JSON list without whitespace
+    categories, messages      a JSON list without whitespace
 
 A list, and the JSON text of a conversation's tools, has at most `MAX_JSON_VALUES` commas and opening brackets.
 
@@ -71,7 +71,7 @@ def max_bytes(column: Column) -> int:
             return _SIDES.size + side * side * math.prod(channels)
         case "audio", (samples,) if samples <= audio.MAX_SAMPLES:
             return _SAMPLE_BYTES * samples
-        case "text" | "category" | "words" | "categories" | "tags" | "messages", (limit,):
+        case "text" | "category" | "categories" | "messages", (limit,):
             return limit
     raise InvalidDataError(f"column {column.name[:80]!r}: a campaign cannot collect {column.kind} of this shape")
 
@@ -186,13 +186,12 @@ def _encode_list(column: Column, entries: Sequence[Any]) -> bytes:
     if column.kind == "messages":
         _check_conversation(column, entries)
         entries = [{field: each[field] for field in ChatMessage.__annotations__ if field in each} for each in entries]
-    elif column.kind != "words":
+    else:
         given = set(entries)
         unknown = sorted(name for name in given if name not in column.indices)
         if unknown:
             raise ValueError(f"{unknown[0][:60]!r} is not one of {abbreviate(column.names)}")
-        if column.kind == "categories":
-            entries = sorted(given, key=column.indices.__getitem__)
+        entries = sorted(given, key=column.indices.__getitem__)
     return _bounded(msgspec.json.encode(entries))
 
 

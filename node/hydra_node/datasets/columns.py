@@ -18,8 +18,8 @@ MAX_UNBINNED = 10
 MISSING_GROUP = "(missing)"
 """The name of the group of rows that have no value in a column."""
 
-LabelKind = Literal["category", "categories", "tags", "number"]
-Kind = Literal["text", "words", "messages", "image", "audio", "array", "tokens", LabelKind]
+LabelKind = Literal["category", "categories", "number"]
+Kind = Literal["text", "messages", "image", "audio", "array", "tokens", LabelKind]
 Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
 """How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas."""
 
@@ -28,7 +28,7 @@ Row = dict[str, Any]
 
 text: `str`; messages: `list[Message]`; image: the encoded file as `bytes`; number: `float`;
 category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length;
-words: `list[str]`; categories: a sorted list of indices into `names`; tags: a list with such an index for each word;
+categories: a sorted list of indices into `names`;
 audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 kHz (see `audio`).
 """
 
@@ -105,7 +105,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         """Return a summary of the type, such as "category (2: cat, dog)"."""
         if self.date:
             return "date" if self.date is DateOrder.EVIDENT else f"date ({self.date})"
-        if self.kind in ("category", "categories", "tags"):
+        if self.kind in ("category", "categories"):
             return f"{self.kind} ({len(self.names):,}: {abbreviate(self.names)})"
         return f"array {list(self.shape)} of {self.dtype}" if self.kind == "array" else self.kind
 

@@ -178,8 +178,6 @@ def _renumbered(column: Column, numbers: Mapping[int, int], value: Any) -> Any:
             return numbers.get(value)  # the rarest names of a crowded column become gaps
         case "categories":
             return sorted(numbers[each] for each in value)
-        case "tags":
-            return [numbers[each] for each in value]
     return value
 
 

@@ -26,9 +26,7 @@ _EXPORT_TYPES = {
     "number": pa.float64(),
     "category": pa.int64(),
     "tokens": pa.list_(pa.int32()),
-    "words": pa.list_(pa.string()),
     "categories": pa.list_(pa.int64()),
-    "tags": pa.list_(pa.int64()),
 }
 
 

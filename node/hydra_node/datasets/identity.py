@@ -27,7 +27,7 @@ def _canonical(column: Column, value: Any) -> object:
             value = audio.to_bytes(value)
         case "category":
             return column.names[value]
-        case "categories" | "tags":
+        case "categories":
             return [column.names[index] for index in value]
         case "number":
             value += 0.0

@@ -36,7 +36,7 @@ Item = bytes
 Cells = dict[str, Any]
 """An item's values by column name. They have the types of a `Row`'s, with two exceptions.
 
-Categories and tags are given by name, and an image as uint8 pixels `(height, width)` or `(height, width, 3)`.
+Categories are given by name, and an image as uint8 pixels `(height, width)` or `(height, width, 3)`.
 """
 
 
@@ -83,9 +83,6 @@ def encode(columns: Sequence[Column], values: Cells) -> Item:
             encoded.append(None if value is None else cells.encode(column, value))
         except _CELL_ERRORS as error:
             raise InvalidDataError(f"column {column.name!r}: {error}") from error
-    lengths = {len(values.get(column.name) or ()) for column in columns if column.kind in ("words", "tags")}
-    if len(lengths) > 1:
-        raise InvalidDataError("the numbers of words and tags differ", expected="one tag for each word")
     return join(encoded)
 
 

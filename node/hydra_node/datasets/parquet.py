@@ -38,7 +38,7 @@ def to_cell(column: Column, value: Any) -> Any:
     match column.kind:
         case "text":
             return value.encode()
-        case "messages" | "words" | "categories" | "tags":
+        case "messages" | "categories":
             return msgspec.json.encode(value)
         case "tokens" | "audio":
             return np.asarray(value, _ELEMENTS[column.kind]).tobytes()
@@ -153,9 +153,7 @@ def _to_array(column: Column, cell: bytes) -> Any:
 
 
 def _from_json(column: Column, cell: bytes) -> list[Any]:
-    if column.kind == "words":
-        return msgspec.json.decode(cell, type=list[str])
-    if column.kind in ("categories", "tags"):
+    if column.kind == "categories":
         indices = msgspec.json.decode(cell, type=list[int])
         if not all(0 <= index < len(column.names) for index in indices):
             raise ValueError(f"column {column.name!r} refers to a category that it does not have")

@@ -321,7 +321,7 @@ class CampaignDataset(DatasetReader):
         match column.kind:
             case "category":
                 return column.indices[value]
-            case "categories" | "tags":
+            case "categories":
                 return [column.indices[name] for name in value]
             case "image":
                 return images.encode(value)

@@ -82,10 +82,6 @@ class Task(StrEnum):
         "multi-label-classification",
         Traits("labeling:MultiLabel", "categories", problem_type=_SEVERAL_CLASSES),
     )
-    TOKEN_CLASSIFICATION = (
-        "token-classification",
-        Traits("labeling:Tagging", "tags", "TOKEN_CLASSIFICATION", "token-classification"),
-    )
     IMAGE_CLASSIFICATION = (
         "image-classification",
         Traits(

@@ -20,7 +20,6 @@ from tests.support.hub import require_model
 MINILM = "sentence-transformers/all-MiniLM-L6-v2"
 MODELS = {
     Task.MULTI_LABEL: MINILM,
-    Task.TOKEN_CLASSIFICATION: MINILM,
 }
 INTENTS = ("calories", "gas", "oil_change_when", "recipe", "tire_pressure", "traffic")
 
@@ -30,14 +29,8 @@ def table(task: Task) -> list[tuple]:
         requests = [(row["text"], row["label"]) for row in csv.DictReader(file)]
     requests = [(text, intent) for text, intent in requests if intent in INTENTS and len(text) < 45]
     random.Random(0).shuffle(requests)
-    if task is Task.TOKEN_CLASSIFICATION:
-        return [("tokens", "tags"), *((text.split(), tag_after_articles(text.split())) for text, _ in requests)]
     pairs = itertools.pairwise(requests)
     return [("text", "label"), *((f"{a[0]} and {b[0]}", ",".join(sorted({a[1], b[1]}))) for a, b in pairs)]
-
-
-def tag_after_articles(words: list[str]) -> list[str]:
-    return ["B-THING" if previous in ("a", "the", "my") else "O" for previous in ["", *words[:-1]]]
 
 
 @pytest.mark.slow

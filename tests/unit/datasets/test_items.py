@@ -1,5 +1,6 @@
 """A row has one item, and any other bytes are refused with a reason."""
 
+import json
 import struct
 
 import numpy as np
@@ -21,8 +22,6 @@ COLUMNS = (
     Column("array", "array", shape=(1,), dtype="float32"),
     Column("image", "image", shape=(1, 2)),
     Column("audio", "audio", shape=(2,)),
-    Column("words", "words", shape=(20,)),
-    Column("tags", "tags", "label", names=("a", "b"), shape=(20,)),
     Column("topics", "categories", "label", names=("a", "b"), shape=(20,)),
     Column("chat", "messages", shape=(200,)),
     Column("tools", "text", "tools", shape=(100_000,)),
@@ -36,8 +35,6 @@ ROW = {
     "array": np.array([0.5], np.float32),
     "image": np.array([[1], [2]], np.uint8),
     "audio": np.array([-2, 3], np.int16),
-    "words": ["New York"],
-    "tags": ["a"],
     "topics": ["a", "b"],
     "chat": [{"role": "assistant", "content": "é"}],
     "tools": "",
@@ -79,9 +76,6 @@ def test_the_bytes_are_those_that_other_clients_write():
         ("audio", b"", "no 16-bit"),
         ("audio", bytes(3), "column 'audio'"),
         ("audio", bytes(6), "the recording lasts"),
-        ("words", b'["New","York"]', "words and tags differ"),
-        ("words", b'[ "a"]', "canonical"),
-        ("tags", b'["c"]', "not one of a, b"),
         ("topics", b'["b","a"]', "canonical"),
         ("chat", b'[{"role":"user","content":""}]', "the roles are user"),
         ("chat", b'[{"role":"assistant","content":"","hidden":1}]', "canonical"),
@@ -131,13 +125,15 @@ def test_malformed_payloads_are_rejected_with_the_reason(data, reason, monkeypat
 
 
 def test_a_list_with_too_many_values_is_neither_written_nor_parsed():
-    columns = [Column("words", "words", shape=(1_000_000,))]
-    longest = {"words": ["a"] * 50_000}
+    columns = [Column("chat", "messages", shape=(1_000_000,))]
+    message = {"role": "assistant", "content": ""}  # three values
+    longest = {"chat": [message] * 16_666}
     assert items.decode(columns, items.encode(columns, longest)) == longest
+    too_long = [message] * 16_667
     with pytest.raises(InvalidDataError, match="more than 50,000"):
-        items.encode(columns, {"words": ["a"] * 50_001})
+        items.encode(columns, {"chat": too_long})
     with pytest.raises(InvalidDataError, match="more than 50,000"):
-        items.parse(columns, items.join([b"[" + b'"a",' * 50_000 + b'"a"]']))
+        items.parse(columns, items.join([json.dumps(too_long).encode()]))
 
 
 def test_a_small_payload_cannot_become_a_huge_object():

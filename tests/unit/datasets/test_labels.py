@@ -48,18 +48,12 @@ WORDS, TAGS = ["Ann", "isn't", ","], ["B-PER", "O", "O"]
         ("size,label\n3,1\n4,5\n", {"label_kind": "number"}, "number", [1, 5]),
         ("size,score\n3,0.5\n7,4\n", {}, "number", [0.5, 4]),
         ("size;label\n3;1,5\n", {"label_kind": "number"}, "number", [1.5]),
-        ([{"id": 1, "tokens": WORDS, "pos_tags": [1, 2, 3], "ner_tags": TAGS}], {}, "tags", [TAGS]),
-        ([{"tokens": str(WORDS), "tags": str(TAGS)}], {}, "tags", [TAGS]),
-        ([{"sentence": " ".join(WORDS), "labels": " ".join(TAGS)}], {}, "tags", [TAGS]),
-        ([{"words": WORDS, "labels": [1, 0, 0]}], {}, "tags", [["1", "0", "0"]]),
     ],
 )
 def test_labels_are_read_and_survive_an_export(read, tmp_path, rows, options, kind, expected):
     data = read(rows, **options)
     label = data.columns[-1]
     assert (label.role, label.kind, named_values(data)[label.name]) == ("label", kind, expected)
-    if kind == "tags":
-        assert named_values(data)[data.columns[0].name] == [WORDS]
     exporting.export_parquet(data, tmp_path / "out.parquet")
     assert named_values(create(tmp_path / "out.parquet", **options)[0]) == named_values(data)
 
@@ -94,13 +88,10 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
         (labeled([1, -1, -1], [-1, 1, 1]), "a value for each class"),
         (labeled([0, 2, 1], [3, 0, 0]), "a value for each class"),
         (labeled("a|b", "a;b", "a", "b"), "one separator"),
-        ([{"tokens": WORDS, "tags": [1, -100, 0]}], "row 1.*-100"),
         (labeled(*(f"${n % 30}.50" for n in range(60))), "number with a unit.*regression"),
         (labeled(*(f"{n % 30} %" for n in range(60))), "number with a unit"),
         (labeled(["a"], None), "row 2.*no label"),
         (labeled([[0, 2, "PER"]]), "row 1.*neither a string nor a number"),
-        ([{"tokens": WORDS, "tags": TAGS[:2]}], "row 1.*3 in 'tokens' and 2 in 'tags'"),
-        ([{"tokens": [7, 8, 9], "tags": TAGS}], "not token IDs"),
         ("prompt,chosen,rejected\na,b,c\n", "preference pairs, which Hydra does not support.*language modeling"),
         ("anchor,positive\na,b\n", "embeddings, which Hydra does not support"),
         ("path,sentence\na.mp3,hello\n", "there is no recording"),
@@ -124,6 +115,21 @@ def test_unclear_and_unsupported_data_is_refused(read, rows, reason):
 def test_a_number_is_not_predicted_from_texts(read, rows, options):
     with pytest.raises(InvalidDataError, match=r"texts with a number.*not support.*on tables.*a few whole numbers"):
         read(rows, **options)
+
+
+@pytest.mark.parametrize("options", [{}, {"label_kind": "category"}])
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"id": 1, "tokens": WORDS, "pos_tags": [1, 2, 3], "ner_tags": TAGS},
+        {"tokens": str(WORDS), "tags": str(TAGS)},
+        {"sentence": " ".join(WORDS), "labels": " ".join(TAGS)},
+        {"words": WORDS, "labels": [1, 0, 0]},
+    ],
+)
+def test_tags_of_words_are_not_read_as_classes(read, row, options):
+    with pytest.raises(InvalidDataError, match=r"a tag for each.*not support.*classification.*--completion"):
+        read([row], **options)
 
 
 def test_empty_cells_are_skipped_on_request(read):

@@ -65,7 +65,7 @@ def test_what_is_found():
         {"text": "hi", "ID del dispositivo": "a555b7c9"},
         {"text": "hi", "_submitted_by": "nurse555"},
         {"messages": [{"role": "user", "content": "Hi,\n202-555-0100"}]},
-        {"tags": ["O"] * 3, "tokens": ["020", "7946", "0958"]},
+        {"text": "hi", "tokens": ["020", "7946", "0958"]},
     ],
 )
 def test_publication_stops_with_the_place_but_not_the_value(tmp_path, row):

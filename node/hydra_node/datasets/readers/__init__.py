@@ -29,7 +29,7 @@ class ReadOptions(Options):
     label: Annotated[str, COMMON] = ""
     """Column of labels. Several columns of 0 and 1 are separated by commas."""
     label_kind: LabelKind | None = None
-    """What a label is: one class, several classes, a tag for each word, or a number."""
+    """What a label is: one class, several classes, or a number."""
     text: str = ""
     """Column of input texts, or A,B for a pair."""
     image: str = ""

@@ -100,9 +100,11 @@ def _without_audio(
     label = find_label(profiles, options)
     if label:
         require_columns([label], profiles)
+        has_words = any(profiles[name].has_lists for name in _named(profiles, (*_WORDS, *_TEXTS)))
+        labels.refuse_tags(label, profiles[label], has_words=has_words)
     rest = {name: each for name, each in profiles.items() if name != label and name not in omitted}
     roles = _given(profiles, options.image, "image", "input") or _given(profiles, options.text, "text", "input")
-    roles = roles or _inputs(rest, profiles.get(label))
+    roles = roles or _inputs(rest, has_label=bool(label))
     if not label and [kind for kind, _ in roles.values()] != ["text"]:
         raise _unclear("the label", profiles, "--label or --prompt and --completion, or sort images into class folders")
     if not roles or label in roles:
@@ -117,8 +119,6 @@ def _without_audio(
             "round the labels to a few whole numbers, such as 1 to 5, or pass --label-kind category if they stand for "
             f"classes; to learn from a table's other columns, pass {spell_option('--drop', *texts)}",
         )
-    if kind == "tags":
-        roles = {_single(list(roles), "--text"): ("words", "input")}
     return roles | {label: (kind, "label")}
 
 
@@ -149,11 +149,8 @@ def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
 def _label_kind(profiles: Profiles, label: str, inputs: Roles, has_known_classes: bool) -> Kind:
     if has_known_classes and not profiles[label].has_lists:
         return "category"
-    has_words = any(
-        kind == "text" and (profiles[name].has_lists or name.lower() in _WORDS) for name, (kind, _) in inputs.items()
-    )
     has_texts = any(kind == "text" for kind, _ in inputs.values())
-    return labels.infer_kind(label, profiles[label], has_words=has_words, has_texts=has_texts)
+    return labels.infer_kind(label, profiles[label], has_texts=has_texts)
 
 
 def find_label(profiles: Profiles, options: ReadOptions) -> str:
@@ -261,7 +258,7 @@ def _histories(profiles: Profiles) -> list[str]:
     return [name for name in _named(profiles, _HISTORIES) if all(each[0] == "[" for each in profiles[name].names)]
 
 
-def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:
+def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
     """Return the inputs: an image, or else one or two texts, or else all numbers, dates, categories and arrays."""
     pictures = _of_kind(profiles, "image")
     if pictures:
@@ -271,13 +268,10 @@ def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:
     strings = [name for name in strings if name not in dated]
     candidates = (_named(strings, names) for names in _PAIRS)
     pair = next((found for found in candidates if len(found) == 2), [])
-    word_lists = [name for name in _named(profiles, (*_WORDS, *_TEXTS)) if profiles[name].has_lists]
-    if word_lists and label and label.has_lists:
-        return {word_lists[0]: ("text", "input")}
     texts = pair or _named(profiles, ("text",)) or _named(strings, _TEXTS)
     if not texts:
         texts = [name for name in strings if profiles[name].is_prose or len(profiles) == 1]
-        if texts and not label and len(profiles) > 1:
+        if texts and not has_label and len(profiles) > 1:
             raise _unclear("the target", profiles, "--label, --prompt and --completion, or --text for plain text")
     if len(texts) > 2:
         others = f", or {spell_option('--drop', *texts)} to use the other columns" if len(profiles) > len(texts) else ""

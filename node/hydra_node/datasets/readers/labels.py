@@ -1,4 +1,4 @@
-"""Whether a label column holds one class, several classes, a tag for each word, or a number.
+"""Whether a label column holds one class, several classes, or a number.
 
 The wrong reading would train a useless model without any error, so labels that allow two readings are refused.
 """
@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from hydra_node.datasets.columns import LabelKind
-from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.errors import InvalidDataError, unsupported
 from hydra_node.datasets.readers import values
 from hydra_node.datasets.readers.formats import MAX_CLASSES
 from hydra_node.datasets.readers.profile import ColumnProfile
@@ -23,13 +23,20 @@ _AMOUNT = re.compile(r"-?[$€£¥₹]\s?[\d,.]+|[-+]?[\d,.]+\s?[$€£¥₹%]")
 _STRUCTURE = re.compile(r"""\[?\s*\{\s*["']|\[\s*\[""")
 _AS_NUMBER = "--label-kind number for regression on a table"
 _AS_SEVERAL = "--label-kind categories for several classes per row"
-_IGNORED_TAG = "-100"  # by the convention of transformers
+_AS_TEXT = "write each row's input and answer as plain texts, and name them with --prompt and --completion"
 _YES = ("1", "true", "True", "TRUE")
 _NO = ("0", "false", "False", "FALSE")
 
 
-def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool, has_texts: bool) -> LabelKind:
-    """Return what the label column `name` holds, given whether the input is a list of words, or has texts.
+def refuse_tags(name: str, profile: ColumnProfile, *, has_words: bool) -> None:
+    """Raise InvalidDataError if the label column `name` has a tag for each word, given whether a column lists words."""
+    has_several = profile.counts["list"] or 2 * profile.counts["phrase"] > profile.counts["word"]
+    if (has_words and has_several) or any(map(_ENTITY_TAGS.match, profile.names)):
+        raise unsupported(f"words with a tag for each ({name!r})", _AS_TEXT)
+
+
+def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKind:
+    """Return what the label column `name` holds, given whether the input has texts.
 
     Raises:
         InvalidDataError: The values allow more than one reading.
@@ -37,12 +44,9 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool, has_texts:
     if any(map(_STRUCTURE.match, profile.names)):
         raise InvalidDataError(
             f"the label column {name!r} holds structured annotations, such as spans or boxes",
-            expected="a class, a list of classes, a number, or a list of words with a tag for each",
+            expected="a class, a list of classes, or a number",
             remedy="convert it to one of these, or name another column with --label",
         )
-    has_several = profile.counts["list"] or 2 * profile.counts["phrase"] > profile.counts["word"]
-    if (has_words and has_several) or any(_ENTITY_TAGS.match(each) for each in profile.names):
-        return "tags"
     if profile.counts["list"]:
         return _kind_of_lists(name, profile)
     if profile.kind == "number":
@@ -132,11 +136,9 @@ class LabelLists:
 
     Attributes:
         separator: The text between the classes of a cell; see `values.split`.
-        is_set: Whether a cell is a set of classes, as opposed to a tag for each word.
     """
 
     separator: str | None
-    is_set: bool
     _items: set[str] = field(default_factory=set)
     _lengths: set[int] = field(default_factory=set)
     _has_repeats: bool = False
@@ -151,8 +153,6 @@ class LabelLists:
             is_fraction = number is not None and not number.is_integer()
             if is_fraction or not 0 < len(item) <= values.MAX_NAME or item.count("[") != item.count("]"):
                 raise ValueError(f"{item[:60]!r} is not a class name or a whole number")
-            if item == _IGNORED_TAG and not self.is_set:
-                raise ValueError(f"{item} marks a token to ignore, but every word needs a tag")
             if self.separator and item.count("(") != item.count(")") and not values.is_list(cell):
                 raise ValueError(f"splitting at {self.separator!r} leaves unmatched parentheses in {item[:60]!r}")
         self._has_repeats |= len(set(items)) < len(items)
@@ -168,7 +168,7 @@ class LabelLists:
 
     def check(self) -> None:
         """Raise ValueError if the cells, taken together, are unlikely to mean what `read` would return."""
-        if not self.is_set or self.is_multi_hot:
+        if self.is_multi_hot:
             return
         are_marks = all(item in (*_YES, *_NO) or values.parse(item)[1] is not None for item in self._items)
         if are_marks and self._has_repeats:
@@ -183,7 +183,7 @@ class LabelLists:
     @property
     def is_multi_hot(self) -> bool:
         """Whether every cell has a 0 or a 1 for each class, such as [0, 1, 1]."""
-        return self.is_set and len(self._lengths) == 1 and self._lengths != {1} and self._items <= {*_YES, *_NO}
+        return len(self._lengths) == 1 and self._lengths != {1} and self._items <= {*_YES, *_NO}
 
     def names(self) -> set[str]:
         """Return the names of all classes."""

@@ -279,7 +279,6 @@ class Table:
         for name, column in columns.items():
             self._check(name, column)
         converters = {name: values.converter(self._as_written(name, column)) for name, column in columns.items()}
-        aligned = [column.name for column in columns.values() if column.kind in ("words", "tags")]
         skipped = 0
         for where, record in self._records("converted"):
             row = {}
@@ -295,7 +294,6 @@ class Table:
                 remedy = self._number_remedy(name) if isinstance(error, values.NotANumberError) else ""
                 raise _invalid(where, name, error, remedy) from error
             else:
-                _require_equal_lengths(where, row, aligned)
                 yield where, row
         if skipped:
             self.report(f"left out {skipped:,} row(s) without a label")
@@ -427,10 +425,10 @@ class Table:
 
     def _scan_label_lists(self, name: str, kind: Kind) -> tuple[str, ...]:
         """Return the classes of a column with several per row. How to split it is known only after the first pass."""
-        separator = labels.find_separator(self.profiles[name].names) if kind == "categories" else None
+        separator = labels.find_separator(self.profiles[name].names) if kind == "categories" else ""
         if separator and self.profiles[name].counts["nested"]:
             separator = ""  # beside real lists, "Food, drink" is one class
-        found = self._label_lists[name] = labels.LabelLists(separator, is_set=kind != "tags")
+        found = self._label_lists[name] = labels.LabelLists(separator)
         empty = 0
         for where, record in self._records("scanned the labels of"):
             try:
@@ -465,7 +463,7 @@ class Table:
             )
         if column.kind == "number":
             self._check_separators(name)
-        has_lists = column.kind in ("categories", "tags") or self._has_class_in_list(name, column.kind, column.role)
+        has_lists = column.kind == "categories" or self._has_class_in_list(name, column.kind, column.role)
         if has_lists and name not in self._label_lists:
             self._scan_label_lists(name, column.kind)  # a campaign's columns arrive without this scan
         takes_single_values = column.kind in ("text", "category") and name not in self._label_lists
@@ -491,7 +489,7 @@ class Table:
         profile = self.profiles[name]
         scale = self.options.scale
         column = partial(Column, name, kind, role)
-        if kind in ("categories", "tags") or self._has_class_in_list(name, kind, role):
+        if kind == "categories" or self._has_class_in_list(name, kind, role):
             return column(names=self._scan_label_lists(name, kind))
         if kind == "category":
             absent = bool(profile.placeholders & self.gap_spellings)
@@ -618,12 +616,6 @@ def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]
     placeholders = sorted(values.MISSING.intersection(column.names))
     if placeholders and column.role == "label":
         yield f"WARNING: read as classes, not as missing labels: {abbreviate(placeholders)}"
-
-
-def _require_equal_lengths(where: str, row: Row, names: list[str]) -> None:
-    if len({len(row[name]) for name in names}) > 1:
-        lengths = " and ".join(f"{len(row[name])} in {name!r}" for name in names)
-        raise InvalidDataError(f"{where}: the numbers of items differ: {lengths}", expected="one tag for each word")
 
 
 def _natural_order(name: str) -> tuple[list[Any], str]:

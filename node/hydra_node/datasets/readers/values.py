@@ -68,8 +68,6 @@ def converter(column: Column) -> Callable[[Any], Any]:
         "number": partial(_to_date, column.date) if column.date else _to_number,
         "category": partial(_to_category, column.names, index_spellings(column.names)),
         "categories": lambda names: sorted(set(_to_indices(indices, names))),
-        "tags": partial(_to_indices, indices),
-        "words": _to_words,
         "image": to_image,
         "audio": _to_clip,
         "messages": partial(to_messages, is_prompt=column.role == "prompt"),
@@ -155,14 +153,6 @@ def _to_indices(indices: dict[str, int], names: list[str]) -> list[int]:
         if name not in indices:
             raise ValueError(f"{name[:60]!r} is not one of {abbreviate(list(indices))}")
     return [indices[name] for name in names]
-
-
-def _to_words(value: Any) -> list[str]:
-    words = split(value)
-    if not all(isinstance(word, str) for word in words):
-        raise TypeError("the words must be strings, not token IDs")
-    "".join(words).encode()  # rejects unpaired surrogates
-    return words
 
 
 def _to_array(column: Column, value: Any) -> NDArray[Any]:

@@ -42,8 +42,6 @@ def _format(column: Column, value: Any) -> str:
             return repr(value).removesuffix(".0")
         case "messages":
             return "\n".join(message["content"] for message in value)
-        case "words" | "tags":
-            return " ".join(value)
         case "categories":
             return ", ".join(value)
     return str(value)

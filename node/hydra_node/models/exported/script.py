@@ -62,7 +62,6 @@ _TEXT_PAIR = _Interface("TEXT TEXT", "[first, second] = sys.argv[1:]\nprint(pred
 _BY_TASK = {
     Task.IMAGE_CLASSIFICATION: _Interface("PHOTO", _EACH_FILE),
     Task.TRANSCRIPTION: _Interface("RECORDING", _EACH_FILE),
-    Task.TOKEN_CLASSIFICATION: _Interface("TEXT", 'print(*predict(" ".join(sys.argv[1:]).split()))'),
 }
 
 

@@ -1,7 +1,7 @@
 """The section of a model card that runs an exported transformers model without Hydra.
 
 Its `predict` prepares an input as the job did, which a default pipeline does not: that reads texts beyond the job's
-limit, divides words differently, and discards a photo's transparency. No text of the sponsor enters the code.
+limit, and discards a photo's transparency. No text of the sponsor enters the code.
 """
 
 from hydra_node.datasets.columns import with_role
@@ -63,18 +63,6 @@ _ANSWERS = {
     "category": "    return model.config.id2label[scores.argmax().item()]\n",
     "categories": "    return [name for index, name in model.config.id2label.items() if scores[index] > 0]\n",
 }
-_TAG_WORDS = """
-def predict(words):  # a tag for each word in the list, or None beyond the length limit
-    encoded = tokenizer(" ".join(words), truncation=True, return_tensors="pt")
-    best = model(encoded.input_ids).logits[0].argmax(dim=1).tolist()
-    tags, start = [], 0
-    for word in words:
-        tokens = map(encoded.char_to_token, range(start, start + len(word)))
-        first = next((token for token in tokens if token is not None), None)
-        tags.append(None if first is None else model.config.id2label[best[first]])
-        start += len(word) + 1
-    return tags
-"""
 _ENCODE_CHAT = """
 def encode(prompt):  # a text, or a list of messages
     messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
@@ -120,7 +108,7 @@ def usage_code(recipe: TransformersRecipe) -> str:
 
 def _introduction(recipe: TransformersRecipe) -> str:
     text = "Run this code in the model's folder, and call `predict`."
-    kinds = ("image",) if recipe.task is Task.IMAGE_CLASSIFICATION else ("text", "words", "messages", "audio")
+    kinds = ("image",) if recipe.task is Task.IMAGE_CLASSIFICATION else ("text", "messages", "audio")
     inputs = [each for each in recipe.columns if each.role in ("input", "prompt") and each.kind in kinds]
     prompts = [each for each in inputs if each.role == "prompt"]
     if inputs:
@@ -146,8 +134,6 @@ def _loading_code(recipe: TransformersRecipe) -> str:
 
 def _predicting_code(recipe: TransformersRecipe) -> str:
     label_kind = recipe.task.traits.label_kind
-    if label_kind == "tags":
-        return _TAG_WORDS
     if label_kind:
         scoring = _SCORE_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _SCORE_TEXT
         return scoring + _ANSWERS[label_kind]

@@ -26,7 +26,7 @@ MIN_RECORDING_SECONDS = 5
 """Room for a recording, however short those of the reference set are."""
 _HEADROOM = 2  # times the longest value of the reference
 _SHOWN_ROWS = 10
-_WRITTEN_KINDS = ("text", "messages", "words", "category")
+_WRITTEN_KINDS = ("text", "messages", "category")
 
 
 def infer_columns(
@@ -171,7 +171,7 @@ def _limit(table: Table, column: Column, column_count: int) -> int:
         return min(max(math.ceil(seconds), MIN_RECORDING_SECONDS), audio.MAX_SECONDS) * audio.SAMPLE_RATE
     profile = table.profiles[column.name]
     longest, most_characters = profile.longest, profile.most_characters
-    if column.kind in ("words", "tags") or column.role == "tools":  # a profile does not measure lists
+    if column.role == "tools":  # a profile does not measure lists
         lists = (_item_value(column, row[column.name]) for _, row in table.rows({column.name: column}))
         longest = most_characters = max(len(msgspec.json.encode(each)) for each in lists)
     characters = _HEADROOM * max([1, most_characters, *map(len, column.names)])
@@ -251,7 +251,7 @@ def _item_value(column: Column, value: Any) -> Any:
         return resize(images.decode(value), column.shape)
     if column.kind == "category":
         return column.names[value]
-    if column.kind in ("categories", "tags"):
+    if column.kind == "categories":
         return [column.names[index] for index in value]
     return value
 

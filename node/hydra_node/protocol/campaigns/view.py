@@ -21,12 +21,12 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Cells, Item
 
 MIN_PICTURE_SIDE = 24
-_TEXT_KINDS = frozenset({"text", "words", "messages"})
+_TEXT_KINDS = frozenset({"text", "messages"})
 _TABLE_KINDS = frozenset({"number", "category", "array"})
 _CONTENT_ROLES = ("input", "prompt", "completion")
 _KINDS_BY_ROLE = {
     "input": {*_TEXT_KINDS, *_TABLE_KINDS, "image", "audio"},
-    "label": {"category", "categories", "tags", "number"},
+    "label": {"category", "categories", "number"},
     "prompt": {"text", "messages"},
     "completion": {"text", "messages"},
     "system": {"text"},
@@ -240,7 +240,7 @@ def _turns(columns: Sequence[Column], values: Cells) -> Iterator[tuple[str, str]
         if column.kind == "messages":
             yield from ((message["role"], message_text(message)) for message in value)
         else:
-            yield column.role, " ".join(value) if column.kind == "words" else value
+            yield column.role, value
 
 
 def message_text(message: ChatMessage) -> str:

@@ -114,5 +114,4 @@ def _describe(column: Column) -> str:
         "image": "the name of your photo, saved in the same folder",
         "category": f"one of {names}",
         "categories": f'a list like ["a", "b"], of {names}',
-        "tags": f"a tag for each word, of {names}",
     }.get(column.kind, column.describe())

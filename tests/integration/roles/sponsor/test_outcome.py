@@ -153,9 +153,7 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("task", "unknown"), [(Task.MULTI_LABEL, "bad,film"), (Task.TOKEN_CLASSIFICATION, ["O", "B-X"])]
-)
+@pytest.mark.parametrize(("task", "unknown"), [(Task.MULTI_LABEL, "bad,film")])
 def test_a_row_is_right_only_if_all_its_labels_are(ipfs, task, unknown):
     taught = ROWS[task]
     _, label = taught[0]

@@ -34,10 +34,6 @@ from tests.support.training.validation import measured
 ROWS: dict[Task, list[dict]] = {
     Task.MULTI_LABEL: [{"text": text, "label": text.replace(" ", ",")} for text in ("good film", "good", "film")],
     Task.TEXT_CLASSIFICATION: [{"text": "good film", "rating": 5}, {"text": "bad", "rating": 1}],
-    Task.TOKEN_CLASSIFICATION: [
-        {"tokens": ["good", "film"], "tags": ["O", "B-THING"]},
-        {"tokens": ["film", "very-bad"], "tags": ["B-THING", "O"]},
-    ],
     Task.CAUSAL_LM: [{"src": "good film", "tgt": "yes no"}, {"src": "very very bad", "tgt": "bad"}],
 }
 
@@ -117,7 +113,6 @@ def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config
         (Task.MULTI_LABEL, "bert", {"good", "film"}),
         (Task.TEXT_CLASSIFICATION, "bert", "5"),
         (Task.TEXT_CLASSIFICATION, "gpt2", "5"),
-        (Task.TOKEN_CLASSIFICATION, "bert", "film: THING"),
     ],
 )
 def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, task, model, answer):
@@ -125,7 +120,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
     monkeypatch.setattr(saving, "start_in_advance", lambda *_: None)
     # Copies are never held out apart from each other, so one row has an input of its own.
     name, value = next(iter(ROWS[task][1].items()))
-    unseen = ROWS[task][1] | {name: ["film", "bad"] if isinstance(value, list) else f"very {value}"}
+    unseen = ROWS[task][1] | {name: f"very {value}"}
     rows, out = [*ROWS[task] * 20, unseen], tmp_path / "out"
     spec = store_program(ipfs, draft(model, rows, steps=80, batch=8, lr=0.02), TrainingOptions())
     program = open_program(ipfs, spec)
@@ -162,7 +157,6 @@ AMHARIC = "ውሃው ዛሬ ንጹህ ነው"
     [
         ("bert", {"text": "good film"}, "text", r"\[CLS] good film \[SEP] -> \[\[[ab]]]"),
         ("bert", {"text": "good", "label": ["a", "b"]}, "text", r".* -> \[\[a, b]]"),
-        ("bert", {"tokens": "very very good film", "label": "O O O B-X"}, "tokens", r".* film\[\[B-X]] \[SEP]"),
     ],
 )
 def test_a_sample_is_shown_unless_one_language_is_unreadable(draft, model, row, column, shown):

@@ -36,7 +36,6 @@ def chat(*texts):
 # The model, and copy `k` of the row with input `n`. Copies differ in all but their input.
 KINDS = {
     "classes": ("bert", lambda n, k: {"text": text(n).upper() if k else text(n), "label": "abc"[k]}),
-    "tags": ("bert", lambda n, k: {"tokens": words(n), "tags": ["abc"[k]] * 4}),
     "photos": ("vit", lambda n, k: {"image": f"{n}.png", "label": "abc"[k]}),
     "answers": ("gpt2", lambda n, k: {"prompt": text(n), "completion": text(k)}),
     "windows": ("gpt2", lambda n, _: {"text": text(n) * 7}),

@@ -44,7 +44,6 @@ def chat(n: int, system: str = "Be brief.", **reply) -> list[dict]:
 UNCHECKED: dict[str, Callable[[int], dict]] = {
     "numbers": lambda n: {"income": 397317001 + n**3, "area": n * 37 % 61 / 7, "target": n + 0.1},
     "several labels": lambda n: {"text": sentence(n), "labels": ["rain", "road", "école"][n % 3 :]},
-    "tags": lambda n: {"tokens": sentence(n).split(), "ner_tags": ["O"] * (n % 8) + ["B-X"] * (8 - n % 8)},
 }
 CHECKED: dict[str, Callable[[int], dict]] = {
     "unlabeled": lambda n: {"text": sentence(n)},

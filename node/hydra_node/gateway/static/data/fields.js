@@ -215,7 +215,6 @@ const FIELDS = {
   categories: (column) => choiceField(column, "checkbox"),
   messages: messagesField,
   text: ({ name }) => inputField(name, textArea(), (text) => text),
-  words: ({ name }) => inputField(name, textArea(), (text) => text.split(/\s+/)),
 };
 
 /** Return whether the page has a field for all that a campaign asks for, and an upload has room for an item. */

@@ -1,4 +1,4 @@
-"""Tasks that label a text: with a class, several classes, or a tag for each word."""
+"""Tasks that label a text: with a class, or with several."""
 
 import math
 from collections.abc import Iterator
@@ -10,12 +10,11 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row
-from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_loss
+from hydra_node.models.draft import classification_loss
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.tasks.base import Batch, required
-from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
+from hydra_node.models.huggingface.tasks.base import Batch
+from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs
 from hydra_node.models.options import InvalidRequestError
-from hydra_node.models.sample_text import mark, shorten
 
 
 class TextClassification(TextPreprocessor):
@@ -88,46 +87,3 @@ class MultiLabel(TextClassification):
         losses = functional.binary_cross_entropy_with_logits(logits, batch["label"], reduction="none")
         mistakes = ((logits > 0).float() != batch["label"]).float().sum(dim=1)
         return {"loss": losses.mean(dim=1), "correct": (mistakes == 0).float()}
-
-
-class Tagging(TextPreprocessor):
-    """A tag for the first token of each word. The words are joined by spaces, as a pipeline will see them."""
-
-    def prepare(self) -> list[Feed]:
-        [self._words] = self._select(("words",))
-        return super().prepare()
-
-    def label_feed(self) -> Feed:
-        return token_label_feed(self.model.config.num_labels)
-
-    def encode(self, row: Row) -> Iterator[Row]:
-        words = required(row, self._words)
-        encoded = self._tokenize(" ".join(words))
-        labels = np.full(len(encoded["input_ids"]), IGNORE_INDEX, np.int32)
-        start = 0
-        for word, tag in zip(words, self.label(row), strict=True):
-            tokens = map(encoded.char_to_token, range(start, start + len(word)))
-            first = next((token for token in tokens if token is not None), None)
-            if first is not None:
-                labels[first] = tag
-            start += len(word) + 1
-
-        tagged = int((labels != IGNORE_INDEX).sum())
-        if not tagged:
-            self.changes["skipped because the text is empty"] += 1
-            return
-        if tagged < len(words):
-            self.changes["with words that have no token, whose tags are left out"] += 1
-        self.targets += tagged
-        yield self._sample(encoded["input_ids"], labels)
-
-    def describe(self, sample: Row) -> str:
-        parts = []
-        for token, tag in zip(sample["input"].tolist(), sample["label"].tolist(), strict=True):
-            marked = "" if tag == IGNORE_INDEX else mark(self.model.config.id2label[tag])
-            parts.append(self.processor.decode([token]).strip() + marked)
-        return shorten(" ".join(parts))
-
-    @staticmethod
-    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
-        return token_loss(model(**text_inputs(model, batch)).logits, batch["label"])

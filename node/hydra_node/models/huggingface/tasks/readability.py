@@ -74,8 +74,6 @@ class ReadabilityCheck:
             cell = row[column.name]
             if column.kind == "text" and column.role != "system":
                 yield column, cell or ""
-            elif column.kind == "words":
-                yield column, " ".join(cell or ())
             elif column.kind == "messages":
                 yield from ((column, message["content"]) for message in cell or () if message["role"] != "system")
 

@@ -25,7 +25,7 @@ from hydra_node.roles.participant import datasets
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
-_TEXT_KINDS = ("text", "words", "messages")
+_TEXT_KINDS = ("text", "messages")
 _LEAST_ANSWER_BYTES = 1000  # if the examples are too few to show how long an answer can be
 
 
@@ -107,9 +107,9 @@ def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
         return sources
     # A list of sentences or a folder of photos has no heading to go by.
     kind = table.profiles[filled[0]].kind
-    kinds = (kind,) if kind in ("image", "audio") else ("text", "words")
+    wanted_kind = kind if kind in ("image", "audio") else "text"
     for column in columns:
-        if column.kind in kinds and column.role in ("input", "prompt", "completion"):
+        if column.kind == wanted_kind and column.role in ("input", "prompt", "completion"):
             return {column.name: filled[0]}
     return {}
 
@@ -129,7 +129,7 @@ def _unbounded(column: Column) -> Column:
 
 def _with_room(column: Column, prompts: Prompts, reference: Sequence[Item]) -> Column:
     """Raise a column's limit, which the reference has set, to what the longest prompt or its answer needs."""
-    if column.kind not in (*_TEXT_KINDS, "tags", "audio"):
+    if column.kind not in (*_TEXT_KINDS, "audio"):
         return column
     (limit,) = column.shape
     if column in prompts.columns and column.kind == "audio":
@@ -137,7 +137,7 @@ def _with_room(column: Column, prompts: Prompts, reference: Sequence[Item]) -> C
     elif column in prompts.columns:
         needed = max(len(items.split(prompts.columns, each)[column.name] or b"") for each in prompts.posted)
     else:
-        # A longer sentence takes longer to read, to translate or to tag.
+        # A longer sentence takes longer to read or to translate.
         longest_example = max(len(prompts.prompt_in(item)) for item in reference)
         needed = math.ceil(limit * max(map(len, prompts.posted)) / longest_example)
         if column.kind == "audio":

@@ -77,7 +77,7 @@ def default_model(columns: Sequence[Column]) -> str:
         return SPEECH_MODEL
     if "image" in kinds:
         return PHOTO_MODEL
-    if kinds.isdisjoint({"text", "words", "messages", "tokens"}):
+    if kinds.isdisjoint({"text", "messages", "tokens"}):
         return SmallModel.MLP.value
     return TEXT_MODEL if with_role(columns, "label") else CHAT_MODEL
 

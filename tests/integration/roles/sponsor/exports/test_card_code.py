@@ -29,9 +29,6 @@ def score(row):
 SCORES = {
     Task.TEXT_CLASSIFICATION: "score = lambda row: predict(row['premise'], row['hypothesis']) == row['label']",
     Task.MULTI_LABEL: "score = lambda row: set(predict(row['text'])) == set(row['label'].split(','))",
-    Task.TOKEN_CLASSIFICATION: (
-        "score = lambda row: all(tag in (None, true) for tag, true in zip(predict(row['tokens']), row['tags']))"
-    ),
     Task.IMAGE_CLASSIFICATION: "score = lambda row: predict('../' + row['image']) == row['label']",
 }
 
@@ -57,7 +54,6 @@ def make_row(task, folder, number):
     return {
         Task.TEXT_CLASSIFICATION: {"premise": text, "hypothesis": " ".join(words[:3]), "label": words[0]},
         Task.MULTI_LABEL: {"text": text, "label": ",".join(sorted(set(words[:2])))},
-        Task.TOKEN_CLASSIFICATION: {"tokens": [f"{w} very" for w in words], "tags": [f"B-{w}" for w in words]},
     }.get(task, {"prompt": text, "completion": words[0]})
 
 
@@ -66,7 +62,6 @@ def make_row(task, folder, number):
     [
         (Task.TEXT_CLASSIFICATION, "bert", {"max_length": 12}),
         (Task.MULTI_LABEL, "bert", {"max_length": 6}),
-        (Task.TOKEN_CLASSIFICATION, "bert", {"max_length": 12}),
         (Task.IMAGE_CLASSIFICATION, "resnet", {"image_size": 24, "lora": 0}),
         (Task.CAUSAL_LM, "gpt2", {}),
         (Task.CAUSAL_LM, "llama", {"max_length": 48}),

@@ -59,7 +59,7 @@ class Delivery:
 
     @property
     def has_texts(self) -> bool:
-        return any(column.kind in ("text", "words", "messages") for column in self.contributed_columns)
+        return any(column.kind in ("text", "messages") for column in self.contributed_columns)
 
     def read(self, submission: int) -> dict[int, Item]:
         """Return a submission's items by index. Rejected ones are missing if it is wholly rejected."""

@@ -29,7 +29,7 @@ Prediction = str | float | WordErrors | None
 
 
 def metric_of(recipe: KnownRecipe) -> Metric:
-    """Return how a model is judged. A row with several classes or tags is accurate only if all of them are."""
+    """Return how a model is judged. A row with several classes is accurate only if all of them are."""
     if isinstance(recipe, TransformersRecipe) and recipe.task.generates:
         return Metric.WORD_ERROR if recipe.task is Task.TRANSCRIPTION else Metric.LOSS
     if isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
@@ -105,7 +105,7 @@ class _Runner:
         for label in with_role(self.recipe.columns, "label"):
             if self.recipe.task.traits.label_kind == "category":
                 return self._classify(row | {label.name: 0})  # its own class may be one that the model lacks
-            if label.kind in ("categories", "tags") and max(row[label.name], default=0) >= len(label.names):
+            if label.kind == "categories" and max(row[label.name], default=0) >= len(label.names):
                 return 0.0
         return self._score(row)
 
