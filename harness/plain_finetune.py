@@ -26,7 +26,6 @@ MICRO_BATCH_TOKENS = 768
 CLASSES: dict[Task, Any] = {
     Task.CAUSAL_LM: transformers.AutoModelForCausalLM,
     Task.TEXT_CLASSIFICATION: transformers.AutoModelForSequenceClassification,
-    Task.MULTI_LABEL: transformers.AutoModelForSequenceClassification,
     Task.IMAGE_CLASSIFICATION: transformers.AutoModelForImageClassification,
 }
 Example = dict[str, Any]
@@ -73,17 +72,14 @@ class PlainModel:
     @torch.no_grad()
     def evaluate(self) -> dict[str, float]:
         """Return the held-out loss per label or token and, for a classifier, the accuracy."""
-        classifies = not self.generative
         loss = correct = total = 0
         for batch, targets in self._micro_batches(self.data.held_out):
             output = self.model(**batch)
             loss += output.loss.item() * targets
-            if self.task is Task.MULTI_LABEL:
-                correct += int(((output.logits > 0) == batch["labels"]).all(-1).sum())
-            elif classifies:
+            if not self.generative:
                 correct += int((output.logits.argmax(-1) == batch["labels"]).sum())
             total += targets
-        return {"loss": loss / total} | ({"accuracy": correct / total} if classifies else {})
+        return {"loss": loss / total} | ({} if self.generative else {"accuracy": correct / total})
 
     def weights(self) -> torch.Tensor:
         """Merge any adapters into the model and return a copy of all parameters as one vector."""
@@ -135,11 +131,7 @@ class PlainModel:
 
     def _label(self, row: Row) -> Any:
         [column] = with_role(self.data.columns, "label")
-        value, ids = row[column.name], self.model.config.label2id
-        if column.kind == "category":
-            return ids[column.names[value]]
-        classes = [ids[column.names[index]] for index in value]
-        return [float(index in classes) for index in range(len(ids))]
+        return self.model.config.label2id[column.names[row[column.name]]]
 
     def _example(self, row: Row, window: int) -> Example:
         limit = {"truncation": True, "max_length": self.data.max_length}

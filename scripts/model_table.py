@@ -47,7 +47,6 @@ and compares its gradient with PyTorch's. A model that works may still be too la
 - With LongRoPE, as in Phi-3, `max-length` is at most the config's `original_max_position_embeddings`. Beyond that
   length, transformers chooses the frequencies by the padded batch, so short texts would be trained with the wrong ones.
 - LoRA leaves out the `dt_proj` and `out_proj` of state-space layers, whose code can bypass an adapter.
-- A text classifier's type usually serves for several labels as well.
 """
 
 Settings = dict[str, Any]

@@ -389,10 +389,6 @@ def _dense_payloads() -> Iterator[tuple[tuple[Column, ...], bytes, int]]:
     """Yield columns, a payload with the smallest or slowest values that they allow, and the number of those values."""
     tables: list[tuple[list[Column], list[items.Cells]]] = [
         ([Column("x", "text", shape=(1,)), _LABEL], [{"x": "", "y": name} for name in _NAMES]),
-        (
-            [Column("x", "text", shape=(1,)), Column("y", "categories", "label", tuple(_NAMES), (9,))],
-            [{"x": "", "y": [name]} for name in _NAMES],
-        ),
         ([Column("x", "category", shape=(9,))], [{"x": name} for name in _NAMES]),
         ([Column("x", "category", shape=(2_000_000,))], [{"x": "\u0316" * 900_000}]),
         ([Column("x", "array", shape=(1,), dtype="float32")], [{"x": np.zeros(1, np.float32)}] * 50_000),

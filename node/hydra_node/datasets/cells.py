@@ -6,7 +6,7 @@
     array       its elements in C order
     image       the height and the width as uint16, then the rows of gray or RGB pixels
     audio       int16 samples at 16 kHz
-    categories, messages      a JSON list without whitespace
+    messages    a JSON list without whitespace
 
 A list, and the JSON text of a conversation's tools, has at most `MAX_JSON_VALUES` commas and opening brackets.
 
@@ -71,7 +71,7 @@ def max_bytes(column: Column) -> int:
             return _SIDES.size + side * side * math.prod(channels)
         case "audio", (samples,) if samples <= audio.MAX_SAMPLES:
             return _SAMPLE_BYTES * samples
-        case "text" | "category" | "categories" | "messages", (limit,):
+        case "text" | "category" | "messages", (limit,):
             return limit
     raise InvalidDataError(f"column {column.name[:80]!r}: a campaign cannot collect {column.kind} of this shape")
 
@@ -80,7 +80,7 @@ def encode(column: Column, value: Any) -> bytes:
     """Return the only cell that stands for a value. See `items.Cells` for the types.
 
     Raises:
-        TooLongError: A text, name, list or recording exceeds the column's limit.
+        TooLongError: A text, name, conversation or recording exceeds the column's limit.
         ValueError: The value does not fit the column otherwise.
     """
     match column.kind:
@@ -96,7 +96,7 @@ def encode(column: Column, value: Any) -> bytes:
             if value not in column.indices:
                 raise ValueError(f"{value[:60]!r} is not one of {abbreviate(column.names)}")
             return str.encode(value)
-    cell = _encode_string(column, value) if column.kind in ("text", "category") else _encode_list(column, value)
+    cell = _encode_string(column, value) if column.kind in ("text", "category") else _encode_messages(column, value)
     if len(cell) > column.shape[0]:
         what = repr(value[:60]) if column.kind == "category" else "the text"
         raise TooLongError(
@@ -122,7 +122,7 @@ def parse(column: Column, cell: bytes) -> Any:
     # Parsed JSON takes many times its size in memory.
     if len(cell) > column.shape[0]:
         raise ValueError("the list is too long")
-    return msgspec.json.decode(_bounded(cell), type=list[ChatMessage] if column.kind == "messages" else list[str])
+    return msgspec.json.decode(_bounded(cell), type=list[ChatMessage])
 
 
 def _encode_number(column: Column, number: float) -> bytes:
@@ -182,17 +182,10 @@ def _is_plain_name(name: str) -> bool:
     return bool(name) and not _CONTROL.search(name) and portable == unicode.normalize("NFC", portable.strip())
 
 
-def _encode_list(column: Column, entries: Sequence[Any]) -> bytes:
-    if column.kind == "messages":
-        _check_conversation(column, entries)
-        entries = [{field: each[field] for field in ChatMessage.__annotations__ if field in each} for each in entries]
-    else:
-        given = set(entries)
-        unknown = sorted(name for name in given if name not in column.indices)
-        if unknown:
-            raise ValueError(f"{unknown[0][:60]!r} is not one of {abbreviate(column.names)}")
-        entries = sorted(given, key=column.indices.__getitem__)
-    return _bounded(msgspec.json.encode(entries))
+def _encode_messages(column: Column, messages: Sequence[Any]) -> bytes:
+    _check_conversation(column, messages)
+    ordered = [{field: each[field] for field in ChatMessage.__annotations__ if field in each} for each in messages]
+    return _bounded(msgspec.json.encode(ordered))
 
 
 def _bounded(json: bytes) -> bytes:

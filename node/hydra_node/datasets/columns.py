@@ -18,7 +18,7 @@ MAX_UNBINNED = 10
 MISSING_GROUP = "(missing)"
 """The name of the group of rows that have no value in a column."""
 
-LabelKind = Literal["category", "categories", "number"]
+LabelKind = Literal["category", "number"]
 Kind = Literal["text", "messages", "image", "audio", "array", "tokens", LabelKind]
 Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
 """How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas."""
@@ -28,7 +28,6 @@ Row = dict[str, Any]
 
 text: `str`; messages: `list[Message]`; image: the encoded file as `bytes`; number: `float`;
 category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length;
-categories: a sorted list of indices into `names`;
 audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 kHz (see `audio`).
 """
 
@@ -71,7 +70,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         shape: Shape of an array. For images, texts and messages, the shape used where a fixed size is required:
             `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`.
             In a campaign it is also a limit: on an image's longer side, a recording's samples, or the bytes of a text,
-            list or name. A category with such a limit is open: its values are any names, not indices.
+            conversation or name. A category with such a limit is open: its values are any names, not indices.
         dtype: Element type of an array, "uint8", "int32" or "float32".
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
         scale: The divisor that built-in models apply to numbers and arrays after subtracting `mean`.
@@ -105,7 +104,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         """Return a summary of the type, such as "category (2: cat, dog)"."""
         if self.date:
             return "date" if self.date is DateOrder.EVIDENT else f"date ({self.date})"
-        if self.kind in ("category", "categories"):
+        if self.kind == "category":
             return f"{self.kind} ({len(self.names):,}: {abbreviate(self.names)})"
         return f"array {list(self.shape)} of {self.dtype}" if self.kind == "array" else self.kind
 

@@ -171,13 +171,8 @@ def _renumbering(own: Column, new: Column) -> dict[int, int]:
 
 
 def _renumbered(column: Column, numbers: Mapping[int, int], value: Any) -> Any:
-    if value is None:
-        return None
-    match column.kind:
-        case "category":
-            return numbers.get(value)  # the rarest names of a crowded column become gaps
-        case "categories":
-            return sorted(numbers[each] for each in value)
+    if column.kind == "category":
+        return numbers.get(value)  # a gap stays one, and the rarest names of a crowded column become gaps
     return value
 
 

@@ -5,7 +5,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.system import terminal
 
 SUPPORTED_TASKS = (
-    "text, multi-label or image classification, language modeling and chat, "
+    "text or image classification, language modeling and chat, "
     "transcription with Whisper, or classification and regression on tables"
 )
 """What jobs can train, for the errors that refuse anything else."""

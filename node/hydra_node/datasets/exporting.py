@@ -26,7 +26,6 @@ _EXPORT_TYPES = {
     "number": pa.float64(),
     "category": pa.int64(),
     "tokens": pa.list_(pa.int32()),
-    "categories": pa.list_(pa.int64()),
 }
 
 
@@ -50,7 +49,9 @@ def export_parquet(data: DatasetReader, path: Path) -> None:
     crowded = data.crowded_columns()
     spelled_out = {column.name: pa.array(column.names) for column in data.columns if column.name in crowded}
     columns = [Column(column.name, "text") if column.name in crowded else column for column in data.columns]
-    declared = {column.name: _class_feature(column) for column in columns if column.names}
+    declared: dict[str, Any] = {
+        each.name: {"_type": "ClassLabel", "names": each.names} for each in columns if each.names
+    }
     declared |= {column.name: {"_type": "Image"} for column in data.columns if column.kind == "image"}
     recorded = [column.name for column in data.columns if column.kind == "audio"]
     declared |= {name: {"_type": "Audio", "sampling_rate": audio.SAMPLE_RATE} for name in recorded}
@@ -70,13 +71,6 @@ def _batches(data: DatasetReader) -> Iterator[list[Row]]:
     size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
     for start in range(0, max(1, len(data)), size):
         yield data.take(range(len(data))[start : start + size])
-
-
-def _class_feature(column: Column) -> dict[str, Any]:
-    feature = {"_type": "ClassLabel", "names": column.names}
-    if column.kind == "category":
-        return feature
-    return {"_type": "Sequence", "feature": feature}
 
 
 def _export_type(data: DatasetReader, column: Column) -> Any:

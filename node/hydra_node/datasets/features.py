@@ -94,7 +94,7 @@ def _shape(column: Column, normalize: bool = False) -> tuple[int, ...]:
         return (2,) if column.missing else (1,)
     if column.kind == "category":
         return (len(column.names),)
-    return () if column.kind in ("messages", "tokens", "categories") else column.shape
+    return () if column.kind in ("messages", "tokens") else column.shape
 
 
 def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:

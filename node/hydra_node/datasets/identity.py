@@ -27,8 +27,6 @@ def _canonical(column: Column, value: Any) -> object:
             value = audio.to_bytes(value)
         case "category":
             return column.names[value]
-        case "categories":
-            return [column.names[index] for index in value]
         case "number":
             value += 0.0
         case "array" | "tokens":

@@ -1,7 +1,7 @@
 """The shard format: a small Parquet file with one row group and one plain-encoded, compressed page per column.
 
 Numbers are float64 (NaN if missing), categories int32 (-1 if missing), arrays, tokens and clips little-endian bytes,
-and other lists JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
+and messages JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
 """
 
 import io
@@ -38,7 +38,7 @@ def to_cell(column: Column, value: Any) -> Any:
     match column.kind:
         case "text":
             return value.encode()
-        case "messages" | "categories":
+        case "messages":
             return msgspec.json.encode(value)
         case "tokens" | "audio":
             return np.asarray(value, _ELEMENTS[column.kind]).tobytes()
@@ -141,7 +141,7 @@ def _from_cell(column: Column, cell: Any) -> Any:
         return None if cell < 0 else cell
     if column.kind in ("array", "tokens", "audio"):
         return _to_array(column, cell)
-    return cell.decode() if column.kind == "text" else _from_json(column, cell)
+    return cell.decode() if column.kind == "text" else msgspec.json.decode(cell, type=list[ChatMessage])
 
 
 def _to_array(column: Column, cell: bytes) -> Any:
@@ -150,12 +150,3 @@ def _to_array(column: Column, cell: bytes) -> Any:
     if column.kind == "tokens":
         return np.frombuffer(cell, "<i4")
     return audio.from_bytes(cell)
-
-
-def _from_json(column: Column, cell: bytes) -> list[Any]:
-    if column.kind == "categories":
-        indices = msgspec.json.decode(cell, type=list[int])
-        if not all(0 <= index < len(column.names) for index in indices):
-            raise ValueError(f"column {column.name!r} refers to a category that it does not have")
-        return indices
-    return msgspec.json.decode(cell, type=list[ChatMessage])

@@ -321,8 +321,6 @@ class CampaignDataset(DatasetReader):
         match column.kind:
             case "category":
                 return column.indices[value]
-            case "categories":
-                return [column.indices[name] for name in value]
             case "image":
                 return images.encode(value)
         return value

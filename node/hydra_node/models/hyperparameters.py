@@ -48,7 +48,7 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
     if task.generates:
         return _generation_defaults(task, options, width)
     if options.lora and task is not Task.IMAGE_CLASSIFICATION:
-        return _text_adapter_defaults(task, width)
+        return _text_adapter_defaults(width)
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
     if task is Task.IMAGE_CLASSIFICATION:
@@ -64,13 +64,11 @@ def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> De
     return Defaults(5, 16, lr, 200, max_lr=lr)
 
 
-def _text_adapter_defaults(task: Task, width: int) -> Defaults:
+def _text_adapter_defaults(width: int) -> Defaults:
     # Adapters start at zero, and at their usual rate they lag far behind full fine-tuning after a few dozen steps.
     highest_lr = min(3e-3, 1.15 / width)
-    if task is Task.TEXT_CLASSIFICATION:
-        # A fitted output layer leaves a short job less to catch up on, and more to lose.
-        return Defaults(5, 32, max(5e-4, highest_lr / 3), 1000, short_job_lr=highest_lr / 2, max_lr=highest_lr)
-    return Defaults(5, 32, 5e-4, 1000, short_job_lr=highest_lr, max_lr=highest_lr)
+    # A fitted output layer leaves a short job less to catch up on, and more to lose.
+    return Defaults(5, 32, max(5e-4, highest_lr / 3), 1000, short_job_lr=highest_lr / 2, max_lr=highest_lr)
 
 
 def pretraining_defaults(width: int) -> Defaults:

@@ -115,9 +115,9 @@ def label_column(columns: Sequence[Column], kind: LabelKind) -> Column:
     return labels[0]
 
 
-def class_names(columns: Sequence[Column], kind: LabelKind = "category") -> tuple[str, ...]:
+def class_names(columns: Sequence[Column]) -> tuple[str, ...]:
     """Return the names of the label column's classes. Raises InvalidRequestError unless there are at least two."""
-    names = label_column(columns, kind).names
+    names = label_column(columns, "category").names
     if len(names) < 2:
         raise InvalidRequestError(
             f"the data has only the class {names[0]!r}" if names else "the data has no class labels",

@@ -40,7 +40,6 @@ RECIPE_KEY = "hydra"
 MAX_LORA_RANK = 1024
 MAX_TRAINED_TOKENS = 64
 _ONE_CLASS = "single_label_classification"
-_SEVERAL_CLASSES = "multi_label_classification"
 
 
 class Traits(NamedTuple):
@@ -68,19 +67,12 @@ class Traits(NamedTuple):
 
 
 class Task(StrEnum):
-    """What a transformers model learns: a value of `--task`, with its `traits`.
-
-    Without that option, labeled texts get the first task for their kind of label.
-    """
+    """What a transformers model learns: a value of `--task`, with its `traits`."""
 
     CAUSAL_LM = "causal-lm", Traits("generation:LanguageModeling", None, "CAUSAL_LM", "text-generation")
     TEXT_CLASSIFICATION = (
         "text-classification",
         Traits("labeling:TextClassification", "category", problem_type=_ONE_CLASS),
-    )
-    MULTI_LABEL = (
-        "multi-label-classification",
-        Traits("labeling:MultiLabel", "categories", problem_type=_SEVERAL_CLASSES),
     )
     IMAGE_CLASSIFICATION = (
         "image-classification",

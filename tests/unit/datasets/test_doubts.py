@@ -179,7 +179,7 @@ def annotation(*choices, **fields):
 @pytest.mark.parametrize(
     ("columns", "labels"),
     [
-        ({"text": PROSE, "label": ["a, c", '{"choices": ["b", "a, c"]}']}, [["a, c"], ["a, c", "b"]]),
+        ({"text": PROSE, "label": ["a, c", '{"choices": ["b"]}']}, ["a, c", "b"]),
         ({"text": PROSE, "label": ['[{"taxonomy": [["a"]]}]', '[{"taxonomy": [["a", "b"]]}]']}, ["a", "a>b"]),
         (
             {"data": [{"text": "hi"}], "annotations": [[annotation("a"), annotation("b", was_cancelled=True)]]},
@@ -199,7 +199,8 @@ def test_annotations_become_classes(read, columns, labels):
     [
         ({"text": PROSE, "label": ['[{"start": 4, "end": 7, "labels": ["X"]}]']}, "spans"),
         ({"text": PROSE, "entities": [[[4, 7, "X"]]]}, "spans"),
-        ({"text": PROSE, "label": ["a#b", "a", "b"]}, "one class or several"),
+        ({"text": PROSE, "label": ["a", '{"choices": ["b", "a"]}']}, "several labels"),
+        ({"text": PROSE, "label": ["a#b", "a", "b"]}, "several labels"),
         ({"data": [{"text": "hi"}], "annotations": [[annotation("a"), annotation("b")]]}, "disagree"),
     ],
 )
@@ -210,10 +211,9 @@ def test_other_annotations_are_refused(read, columns, reason):
 
 def test_an_empty_list_among_single_classes_needs_a_decision(read):
     columns = {"text": PROSE, "label": [["a"], [], ["b"]]}
-    with pytest.raises(InvalidDataError, match="may be an unlabeled row"):
+    with pytest.raises(InvalidDataError, match=r"no label.*--skip-unlabeled"):
         read(columns)
-    assert read(columns, label_kind="categories")["label"][:2] == [["a"], []]
-    assert read(columns, label_kind="category", skip_unlabeled=True)["label"][:2] == ["a", "b"]
+    assert read(columns, skip_unlabeled=True)["label"][:2] == ["a", "b"]
 
 
 def test_a_campaign_collects_single_classes_in_lists(tmp_path):

@@ -87,7 +87,7 @@ def test_dates_periods_and_intervals_keep_their_meaning(tmp_path: Path) -> None:
 
 
 def test_lists_are_read_as_in_json(tmp_path: Path) -> None:
-    data = pd.DataFrame({"text": ["one", "two", "three"], "labels": [["a"], np.array(["a", "b"]), []]})
+    data = pd.DataFrame({"text": ["one", "two", "three"], "labels": [["a"], np.array(["b"]), ["a"]]})
     data.to_json(tmp_path / "rows.jsonl", orient="records", lines=True)
     assert read(data) == read(tmp_path / "rows.jsonl")
 

@@ -22,7 +22,6 @@ COLUMNS = (
     Column("array", "array", shape=(1,), dtype="float32"),
     Column("image", "image", shape=(1, 2)),
     Column("audio", "audio", shape=(2,)),
-    Column("topics", "categories", "label", names=("a", "b"), shape=(20,)),
     Column("chat", "messages", shape=(200,)),
     Column("tools", "text", "tools", shape=(100_000,)),
 )
@@ -35,7 +34,6 @@ ROW = {
     "array": np.array([0.5], np.float32),
     "image": np.array([[1], [2]], np.uint8),
     "audio": np.array([-2, 3], np.int16),
-    "topics": ["a", "b"],
     "chat": [{"role": "assistant", "content": "é"}],
     "tools": "",
 }
@@ -76,7 +74,6 @@ def test_the_bytes_are_those_that_other_clients_write():
         ("audio", b"", "no 16-bit"),
         ("audio", bytes(3), "column 'audio'"),
         ("audio", bytes(6), "the recording lasts"),
-        ("topics", b'["b","a"]', "canonical"),
         ("chat", b'[{"role":"user","content":""}]', "the roles are user"),
         ("chat", b'[{"role":"assistant","content":"","hidden":1}]', "canonical"),
         ("chat", b'[{"role":"assistant","content":"","tool_calls":[{"type":"","function":{}}]}]', "lacks its name"),

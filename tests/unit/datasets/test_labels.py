@@ -6,6 +6,8 @@ import pytest
 
 from hydra_node.datasets import exporting
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
 from tests.support.ipfs.datasets import create, named_values, write_files
 
 
@@ -22,23 +24,13 @@ def read(tmp_path):
     return read
 
 
-SETS = [["a", "b"], ["a"], ["b"], []]
 WORDS, TAGS = ["Ann", "isn't", ","], ["B-PER", "O", "O"]
 
 
 @pytest.mark.parametrize(
     ("rows", "options", "kind", "expected"),
     [
-        ('text,label\nw,"b, a"\nx,a\ny,b\nz,\n', {}, "categories", SETS),
-        (labeled("a|b", "a", "b", "", name="genres"), {}, "categories", SETS),
-        (labeled(*SETS), {}, "categories", SETS),
-        (labeled(*map(str, SETS)), {}, "categories", SETS),
-        (labeled("['a' 'b']", '["a"]', "b", "[]"), {}, "categories", SETS),
-        (labeled("a b", "a", "b", ""), {"label_kind": "categories"}, "categories", SETS),
-        ("text,a,b\nw,1,1\nx,1,0\ny,0,1\nz,0,0\n", {"label": "a,b"}, "categories", SETS),
-        (labeled([0, 1, 1], [1.0, 0, 0]), {}, "categories", [["1", "2"], ["0"]]),
-        (labeled([0, 1], [1]), {}, "categories", [["0", "1"], ["1"]]),
-        (labeled("1,2,3", "1", "2"), {}, "categories", [["1", "2", "3"], ["1"], ["2"]]),
+        (labeled(["a"], "['b']", "c", [7]), {}, "category", ["a", "b", "c", "7"]),
         (labeled("Food, drink", "Travel"), {}, "category", ["Food, drink", "Travel"]),
         (labeled("very good", "good", "bad"), {}, "category", ["very good", "good", "bad"]),
         (labeled("a,b", "a", "b"), {"label_kind": "category"}, "category", ["a,b", "a", "b"]),
@@ -79,19 +71,13 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
 @pytest.mark.parametrize(
     ("rows", "reason"),
     [
-        (labeled("Paris, France", "Lyon, France"), "one class or several.*--label-kind"),
-        (labeled("a b", "a", "b"), "one class or several"),
         (labeled("1,2", "1", "2"), "a number or a list"),
         ([{"size": n % 7, "label": n} for n in range(1000, 9000, 100)], "80 different whole numbers.*regression"),
         (labeled(*(f"answer{n}" for n in range(30))), "its own label"),
-        (labeled([0, 1, 1], [1, 0]), "a value for each class"),
-        (labeled([1, -1, -1], [-1, 1, 1]), "a value for each class"),
-        (labeled([0, 2, 1], [3, 0, 0]), "a value for each class"),
-        (labeled("a|b", "a;b", "a", "b"), "one separator"),
         (labeled(*(f"${n % 30}.50" for n in range(60))), "number with a unit.*regression"),
         (labeled(*(f"{n % 30} %" for n in range(60))), "number with a unit"),
         (labeled(["a"], None), "row 2.*no label"),
-        (labeled([[0, 2, "PER"]]), "row 1.*neither a string nor a number"),
+        (labeled([[0, 2, "PER"]]), "a tag for each word.*row 1"),
         ("prompt,chosen,rejected\na,b,c\n", "preference pairs, which Hydra does not support.*language modeling"),
         ("anchor,positive\na,b\n", "embeddings, which Hydra does not support"),
         ("path,sentence\na.mp3,hello\n", "there is no recording"),
@@ -132,14 +118,29 @@ def test_tags_of_words_are_not_read_as_classes(read, row, options):
         read([row], **options)
 
 
-def test_empty_cells_are_skipped_on_request(read):
-    data = read(labeled("a|b", "a", "", "b", "[]"), skip_unlabeled=True)
-    assert named_values(data)["label"] == SETS
+@pytest.mark.parametrize(
+    ("rows", "options"),
+    [
+        ('text,label\nw,"b, a"\nx,a\ny,b\n', {}),
+        (labeled("a|b", "a", "b", name="genres"), {}),
+        (labeled("a b", "a", "b"), {}),
+        (labeled("1,2,3", "1", "2"), {}),
+        (labeled(["a", "b"], ["a"], []), {}),
+        (labeled("['a' 'b']", "a"), {"label_kind": "category"}),
+        (labeled([0, 1, 1], [1.0, 0, 0]), {}),
+        ("text,a,b\nw,1,1\nx,1,0\n", {"label": "a,b"}),
+    ],
+)
+def test_several_labels_are_not_read_as_one_class(read, rows, options):
+    with pytest.raises(InvalidDataError, match=r"several labels.*not support.*classification.*one (class|column)"):
+        read(rows, **options)
 
 
-def test_a_separator_does_not_cut_through_parentheses(read):
-    with pytest.raises(InvalidDataError, match="parentheses"):
-        read(labeled("('a', 'b')", "('a',)"), label_kind="categories")
+def test_a_further_file_cannot_turn_lists_into_classes(read, tmp_path):
+    known = read(labeled("a", "b")).columns
+    path = write_files(tmp_path / "more", {"b.csv": "text,label\nhi,\"['a', 'b']\"\n"})
+    with open_table(path, ReadOptions(), print) as table, pytest.raises(InvalidDataError, match="several labels"):
+        table.columns_like(known)
 
 
 def test_fractions_are_no_classes(read):
@@ -153,7 +154,7 @@ def test_recordings_with_transcripts_are_not_read_as_text(tmp_path):
 
 
 @pytest.mark.parametrize("null", ["NaN", "nan", "NULL", "null", "<NA>", "#N/A", "\\N"])
-@pytest.mark.parametrize("labels", [("a", "b", "a"), ("a", "b", "a|b")], ids=["one", "several"])
+@pytest.mark.parametrize("labels", [("a", "b", "a"), (["a"], ["b"], ["a"])], ids=["plain", "in lists"])
 def test_what_exporters_write_for_a_missing_label_is_no_class(read, labels, null):
     with pytest.raises(InvalidDataError, match=r"row 4.*no label.*--skip-unlabeled"):
         read(labeled(*labels, null))
@@ -162,8 +163,8 @@ def test_what_exporters_write_for_a_missing_label_is_no_class(read, labels, null
 
 
 def test_a_missing_label_inside_a_list_is_refused(read):
-    with pytest.raises(InvalidDataError, match=r"row 2.*'NaN' is not one of a, b"):
-        read(labeled(["a"], ["b", "NaN"]))
+    with pytest.raises(InvalidDataError, match=r"row 2.*no label"):
+        read(labeled(["a"], ["NaN"]))
 
 
 @pytest.mark.parametrize("name", ["NA", "None", "?"])

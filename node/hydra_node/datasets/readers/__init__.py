@@ -27,9 +27,9 @@ class ReadOptions(Options):
     """How to read a file, a folder or a table. What is left out is inferred."""
 
     label: Annotated[str, COMMON] = ""
-    """Column of labels. Several columns of 0 and 1 are separated by commas."""
+    """Column of labels."""
     label_kind: LabelKind | None = None
-    """What a label is: one class, several classes, or a number."""
+    """What a label is: a class, or in a table also a number."""
     text: str = ""
     """Column of input texts, or A,B for a pair."""
     image: str = ""

@@ -14,11 +14,10 @@ LABELS = (
     ("y",),
     ("ner_tags", "ner", "ner_labels"),
 )
-"""Conventional names of label columns, in tiers of decreasing priority."""
+"""Conventional names of label columns, in tiers of decreasing priority. Tags are found in order to refuse them."""
 POSSIBLE_LABELS = (labels.SCORE_NAMES, ("tags", "pos_tags", "upos", "categories", "genres", "topics", "emotions"))
 """Names of labels in a narrow table. Among many columns, they are more likely the metadata of a text corpus."""
 _NARROW_TABLE = 3
-_WORDS = ("tokens", "words")
 _SOURCES = ("source", "src", "source_text", "input_text", "input", "inputs")
 _DOCUMENTS = ("text", "article", "document", "dialogue")
 _TARGETS = ("target", "tgt", "target_text", "output_text", "targets", "summary", "highlights", "translation")
@@ -99,9 +98,9 @@ def _without_audio(
         raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
     label = find_label(profiles, options)
     if label:
+        labels.refuse_several_columns(label, profiles)
         require_columns([label], profiles)
-        has_words = any(profiles[name].has_lists for name in _named(profiles, (*_WORDS, *_TEXTS)))
-        labels.refuse_tags(label, profiles[label], has_words=has_words)
+        labels.refuse_lists(label, profiles[label])
     rest = {name: each for name, each in profiles.items() if name != label and name not in omitted}
     roles = _given(profiles, options.image, "image", "input") or _given(profiles, options.text, "text", "input")
     roles = roles or _inputs(rest, has_label=bool(label))
@@ -147,7 +146,7 @@ def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
 
 
 def _label_kind(profiles: Profiles, label: str, inputs: Roles, has_known_classes: bool) -> Kind:
-    if has_known_classes and not profiles[label].has_lists:
+    if has_known_classes:
         return "category"
     has_texts = any(kind == "text" for kind, _ in inputs.values())
     return labels.infer_kind(label, profiles[label], has_texts=has_texts)

@@ -1,17 +1,14 @@
-"""Whether a label column holds one class, several classes, or a number.
+"""Whether a label column holds classes or numbers.
 
 The wrong reading would train a useless model without any error, so labels that allow two readings are refused.
 """
 
 import re
 from collections import Counter
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import Collection
 
 from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.errors import InvalidDataError, unsupported
-from hydra_node.datasets.readers import values
-from hydra_node.datasets.readers.formats import MAX_CLASSES
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 SCORE_NAMES = ("score", "rating", "stars", "similarity", "similarity_score", "relatedness_score")
@@ -22,17 +19,23 @@ _ENTITY_TAGS = re.compile(r"((O|[BIES]-\S+) ){2}")
 _AMOUNT = re.compile(r"-?[$€£¥₹]\s?[\d,.]+|[-+]?[\d,.]+\s?[$€£¥₹%]")
 _STRUCTURE = re.compile(r"""\[?\s*\{\s*["']|\[\s*\[""")
 _AS_NUMBER = "--label-kind number for regression on a table"
-_AS_SEVERAL = "--label-kind categories for several classes per row"
 _AS_TEXT = "write each row's input and answer as plain texts, and name them with --prompt and --completion"
-_YES = ("1", "true", "True", "TRUE")
-_NO = ("0", "false", "False", "FALSE")
+_SEVERAL = "several labels for each row"
 
 
-def refuse_tags(name: str, profile: ColumnProfile, *, has_words: bool) -> None:
-    """Raise InvalidDataError if the label column `name` has a tag for each word, given whether a column lists words."""
-    has_several = profile.counts["list"] or 2 * profile.counts["phrase"] > profile.counts["word"]
-    if (has_words and has_several) or any(map(_ENTITY_TAGS.match, profile.names)):
-        raise unsupported(f"words with a tag for each ({name!r})", _AS_TEXT)
+def refuse_lists(name: str, profile: ColumnProfile) -> None:
+    """Raise InvalidDataError if the label column `name` has lists of several labels, or a tag for each word."""
+    if "list of several" in profile.first:
+        task = f"{_SEVERAL}, or a tag for each word ({profile.first['list of several']}, column {name!r})"
+        raise unsupported(task, f"keep one class in each row, or {_AS_TEXT}")
+    if any(map(_ENTITY_TAGS.match, profile.names)):
+        raise unsupported(f"a tag for each word (column {name!r})", _AS_TEXT)
+
+
+def refuse_several_columns(option: str, columns: Collection[str]) -> None:
+    """Raise InvalidDataError if the value of `--label` names several of the `columns`, as in A,B."""
+    if option not in columns and set(option.split(",")).issubset(columns):
+        raise unsupported(_SEVERAL, "name one column with --label, and train a model for each of them")
 
 
 def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKind:
@@ -44,11 +47,11 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKi
     if any(map(_STRUCTURE.match, profile.names)):
         raise InvalidDataError(
             f"the label column {name!r} holds structured annotations, such as spans or boxes",
-            expected="a class, a list of classes, or a number",
+            expected="a class or a number",
             remedy="convert it to one of these, or name another column with --label",
         )
     if profile.counts["list"]:
-        return _kind_of_lists(name, profile)
+        return "category"
     if profile.kind == "number":
         return _kind_of_numbers(name, profile, has_texts=has_texts)
     amounts = [each for each in profile.names if _AMOUNT.fullmatch(each)]
@@ -56,27 +59,17 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKi
         raise _ambiguous(
             name, f"{min(amounts)!r} may be a number with a unit", "plain numbers for regression on a table"
         )
-    if _joins_classes(name, profile.names):
-        return "categories"
+    _refuse_joined_classes(name, profile.names)
     if len(profile.names) > max(_FEW_CLASSES, 0.9 * profile.scalars):
         raise _ambiguous(name, "almost every row has its own label", "--prompt and --completion to generate texts")
-    return "category"
-
-
-def _kind_of_lists(name: str, profile: ColumnProfile) -> LabelKind:
-    if not profile.has_only_short_lists:
-        return "categories"
-    if profile.counts["empty list"]:
-        raise _ambiguous(name, "no list has several classes, so an empty one may be an unlabeled row", _AS_SEVERAL)
     return "category"
 
 
 def _kind_of_numbers(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKind:
     with_comma = [each for each in profile.names if "," in each]
     if with_comma and all(each.count(",") == 1 for each in with_comma):
-        raise _ambiguous(name, f"{min(with_comma)!r} may be a number or a list", f"{_AS_NUMBER}, {_AS_SEVERAL}")
-    if _joins_classes(name, profile.names):
-        return "categories"
+        raise _ambiguous(name, f"{min(with_comma)!r} may be a number or a list", _AS_NUMBER)
+    _refuse_joined_classes(name, profile.names)
     if profile.counts["fraction"]:
         return "number"
     distinct = len(profile.names)
@@ -90,19 +83,18 @@ def _kind_of_numbers(name: str, profile: ColumnProfile, *, has_texts: bool) -> L
     return "category"
 
 
-def _joins_classes(column: str, names: set[str]) -> bool:
-    """Tell "billing,refund", whose parts are labels of other rows, from a name such as "Food, drink"."""
+def _refuse_joined_classes(column: str, names: set[str]) -> None:
+    """Tell "billing,refund", whose parts occur in other labels too, from a name such as "Food, drink"."""
     separator = find_separator(names)
     if not separator:
-        return False
+        return
     parts = _parts(names, separator)
-    also_alone = parts.keys() & names
-    if separator in _SEPARATORS and 2 * len(also_alone) > len(parts):
-        return True
-    if also_alone or parts.total() > len(parts):
+    if parts.keys() & names or parts.total() > len(parts):
         example = min(name for name in names if separator in name)
-        raise _ambiguous(column, f"{example!r} may be one class or several", _AS_SEVERAL)
-    return False
+        raise unsupported(
+            f"{_SEVERAL} ({example!r} in column {column!r})",
+            "keep one class in each row, or pass --label-kind category to make each different value one class",
+        )
 
 
 def find_separator(names: set[str]) -> str:
@@ -128,89 +120,3 @@ def _ambiguous(column: str, reason: str, alternative: str) -> InvalidDataError:
         f"cannot tell what kind of label column {column!r} holds: {reason}",
         remedy=f"pass {alternative}, or --label-kind category for one class per row",
     )
-
-
-@dataclass
-class LabelLists:
-    """The classes in a column that has several per row. `add` every cell before you `read` any.
-
-    Attributes:
-        separator: The text between the classes of a cell; see `values.split`.
-    """
-
-    separator: str | None
-    _items: set[str] = field(default_factory=set)
-    _lengths: set[int] = field(default_factory=set)
-    _has_repeats: bool = False
-
-    def add(self, cell: Any) -> None:
-        """Account for a cell. Raises ValueError if it holds anything but classes."""
-        if self.is_missing(cell):
-            return
-        items = self._split(cell)
-        for item in items:
-            _, number = values.parse(item)
-            is_fraction = number is not None and not number.is_integer()
-            if is_fraction or not 0 < len(item) <= values.MAX_NAME or item.count("[") != item.count("]"):
-                raise ValueError(f"{item[:60]!r} is not a class name or a whole number")
-            if self.separator and item.count("(") != item.count(")") and not values.is_list(cell):
-                raise ValueError(f"splitting at {self.separator!r} leaves unmatched parentheses in {item[:60]!r}")
-        self._has_repeats |= len(set(items)) < len(items)
-        self._items.update(items)
-        if items:
-            self._lengths.add(len(items))
-        if max(len(self._items), len(items)) > MAX_CLASSES:
-            raise ValueError(f"more than {MAX_CLASSES:,} classes")
-
-    def is_missing(self, cell: Any) -> bool:
-        """Return whether a cell has no label, which differs from an empty set of classes."""
-        return cell is None or str(cell).strip() in values.NULLS
-
-    def check(self) -> None:
-        """Raise ValueError if the cells, taken together, are unlikely to mean what `read` would return."""
-        if self.is_multi_hot:
-            return
-        are_marks = all(item in (*_YES, *_NO) or values.parse(item)[1] is not None for item in self._items)
-        if are_marks and self._has_repeats:
-            raise ValueError(
-                "a list repeats a number: name each class once, or give every row a value for each class, 0 or 1"
-            )
-        for separator in _SEPARATORS:
-            parts = _parts(self._items, separator)
-            if parts and parts.keys() <= self._items:
-                raise ValueError(f"some classes are still joined by {separator!r}: use one separator throughout")
-
-    @property
-    def is_multi_hot(self) -> bool:
-        """Whether every cell has a 0 or a 1 for each class, such as [0, 1, 1]."""
-        return len(self._lengths) == 1 and self._lengths != {1} and self._items <= {*_YES, *_NO}
-
-    def names(self) -> set[str]:
-        """Return the names of all classes."""
-        if self.is_multi_hot:
-            return set(map(str, range(max(self._lengths))))
-        return self._items - values.NULLS
-
-    def read(self, cell: Any) -> list[str]:
-        """Return the names of a cell's classes."""
-        items = self._split(cell)
-        if self.is_multi_hot:
-            return [str(position) for position, item in enumerate(items) if item in _YES]
-        return items
-
-    def _split(self, cell: Any) -> list[str]:
-        return [values.to_name(item) for item in values.split(cell, self.separator)]
-
-
-def merge_indicators(record: dict[str, Any], option: str) -> dict[str, Any]:
-    """For `--label A,B`, replace the columns A and B by a list of those that are 1. Raises ValueError."""
-    if "," not in option or option in record:
-        return record
-    marks = {name: values.to_name(record.get(name)) for name in option.split(",")}
-    for name, mark in marks.items():
-        if mark not in (*_YES, *_NO):
-            raise ValueError(
-                f"{name!r} is {mark[:60] or 'missing'!r}, but each of several label columns must be 0 or 1"
-            )
-    others = {name: value for name, value in record.items() if name not in marks}
-    return others | {option: [name for name, mark in marks.items() if mark in _YES]}

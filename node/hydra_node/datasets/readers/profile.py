@@ -28,7 +28,7 @@ Form = Literal[
     "placeholder",  # such as NA
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
-    "list", "empty list", "list of one", "array", "nested", "messages", "message fields",
+    "list", "list of several", "array", "nested", "messages", "message fields",
     "image", "color", "pages", "audio",
 ]  # fmt: skip
 """What can be observed about a value. One value may have several forms."""
@@ -95,8 +95,8 @@ class ColumnProfile:
         """Account for a value. Raises ValueError or TypeError if it is malformed."""
         if is_list(value):
             self._count("list", where)
-            if (length := list_length(value)) <= 1:
-                self._count("list of one" if length else "empty list", where)
+            if list_length(value) > 1:
+                self._count("list of several", where)
         if type(value) is str:
             self._add_scalar(value, where)
         elif isinstance(value, Recording):
@@ -150,12 +150,6 @@ class ColumnProfile:
     def has_lists(self) -> bool:
         """Whether most values are lists, which may be written as text."""
         return 2 * self.counts["list"] > self.scalars + self.counts["nested"] + self.counts["array"]
-
-    @property
-    def has_only_short_lists(self) -> bool:
-        """Whether every value is a list of at most one item, which is how doccano writes a single class."""
-        short = self.counts["list of one"] + self.counts["empty list"]
-        return 0 < short == self.scalars + self.counts["nested"] + self.counts["array"]
 
     @property
     def scalars(self) -> int:

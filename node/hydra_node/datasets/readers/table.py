@@ -91,7 +91,7 @@ class Table:
         self.profiles: dict[str, ColumnProfile] = {}
         self._all_profiles: dict[str, ColumnProfile] = {}  # with empty ones for the dropped columns
         self._skipped: Counter[tuple[str, str]] = Counter()  # the rows of each column and value in `skip_rows`
-        self._label_lists: dict[str, labels.LabelLists] = {}
+        self._listed_labels: set[str] = set()  # the columns in which a label may be alone in a list
         self.count = 0
         self._publishes = publishes
         self._screening = PersonalDataScan() if publishes else None  # None once there is nothing left to decide
@@ -363,13 +363,7 @@ class Table:
             return self._without_position(cell)
         if cell is None and name in record and column.kind == "text" and column.role != "unused":
             return ""  # exporters write an empty text as null
-        lists = self._label_lists.get(name)
-        if lists is None:
-            return cell
-        if lists.is_missing(cell) or (self.options.skip_unlabeled and not values.to_text(cell).strip()):
-            return None
-        classes = lists.read(cell)
-        return next(iter(classes), None) if column.kind == "category" else classes
+        return values.without_list(cell) if name in self._listed_labels else cell
 
     def _records(self, action: str) -> Records:
         """Make one pass over the source, reporting its progress."""
@@ -392,7 +386,7 @@ class Table:
         return {self.options.label.lower(), *usual} - {self.options.completion.lower()}
 
     def _plain_records(self) -> Records:
-        """Yield the records that `options.skip_rows` leaves, unwrapped, and with several label columns merged."""
+        """Yield the records that `options.skip_rows` leaves, unwrapped."""
         skipped = [(name, value) for name, each in self.options.skipped_values().items() for value in sorted(each)]
         self._skipped = Counter(dict.fromkeys(skipped, 0))
         for where, written in self._source:
@@ -408,11 +402,7 @@ class Table:
                 continue
             if self._answer_columns and all(_is_blank(record.get(name)) for name in self._answer_columns):
                 continue
-            try:
-                merged = labels.merge_indicators(record, self.options.label)
-            except ValueError as error:
-                raise _invalid(where, self.options.label, error) from error
-            yield where, merged
+            yield where, record
 
     def _require_skipped_rows(self) -> None:
         """A mistyped value would count as a decision about its flag, and the flagged rows would be trained on."""
@@ -420,37 +410,23 @@ class Table:
             if not count:
                 raise no_effect("--skip-rows", f"row whose {name!r} is {value!r}")
 
-    def _has_class_in_list(self, name: str, kind: Kind, role: Role) -> bool:
-        return kind == "category" and role == "label" and self.profiles[name].has_only_short_lists
-
-    def _scan_label_lists(self, name: str, kind: Kind) -> tuple[str, ...]:
-        """Return the classes of a column with several per row. How to split it is known only after the first pass."""
-        separator = labels.find_separator(self.profiles[name].names) if kind == "categories" else ""
-        if separator and self.profiles[name].counts["nested"]:
-            separator = ""  # beside real lists, "Food, drink" is one class
-        found = self._label_lists[name] = labels.LabelLists(separator)
-        empty = 0
+    def _unwrap_labels(self, name: str) -> None:
+        """Profile a label column again if its labels are in lists, which is how doccano writes a single class."""
+        if not self.profiles[name].counts["list"]:
+            return
+        labels.refuse_lists(name, self.profiles[name])
+        self._listed_labels.add(name)
+        profile = self.profiles[name] = ColumnProfile(MAX_CLASSES)
         for where, record in self._records("scanned the labels of"):
             try:
-                found.add(record.get(name))
-            except ValueError as error:
+                profile.add(values.without_list(record.get(name)), where)
+            except (ValueError, TypeError, RecursionError) as error:
                 raise _invalid(where, name, error) from error
-            if record.get(name) == "":
-                empty += 1
-        try:
-            found.check()
-        except ValueError as error:
-            raise _invalid(self.name, name, error) from error
-        if empty and kind != "category" and not self.options.skip_unlabeled:
-            self.report(f"  {name!r}: {empty:,} empty cell(s) are read as rows to which no class applies")
-        if found.is_multi_hot:
-            self.report(f"  {name!r}: read as a 0 or 1 for each class; the classes are named by their position")
-        elif name in self._source.context.names:
-            return self._categories(name, "label")
-        return tuple(sorted(found.names(), key=_natural_order))
 
     def _check(self, name: str, column: Column) -> None:
         """Reject problems that only the entire column reveals."""
+        if column.role == "label":
+            self._unwrap_labels(name)  # a campaign's columns arrive without this scan
         corrupt = self.profiles[name].corrupt
         first = self.profiles[name].first
         if self._publishes and column.kind == "audio":
@@ -463,11 +439,7 @@ class Table:
             )
         if column.kind == "number":
             self._check_separators(name)
-        has_lists = column.kind == "categories" or self._has_class_in_list(name, column.kind, column.role)
-        if has_lists and name not in self._label_lists:
-            self._scan_label_lists(name, column.kind)  # a campaign's columns arrive without this scan
-        takes_single_values = column.kind in ("text", "category") and name not in self._label_lists
-        if takes_single_values and column.role not in ("unused", "tools"):
+        if column.kind in ("text", "category") and column.role not in ("unused", "tools"):
             for form in sorted(first.keys() & {"nested", "array", "messages", "image", "audio"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
 
@@ -486,11 +458,11 @@ class Table:
             raise _invalid(point, name, "ambiguous point: remove thousands separators, or use decimal commas")
 
     def _column(self, name: str, kind: Kind, role: Role) -> Column:
+        if role == "label":
+            self._unwrap_labels(name)
         profile = self.profiles[name]
         scale = self.options.scale
         column = partial(Column, name, kind, role)
-        if kind == "categories" or self._has_class_in_list(name, kind, role):
-            return column(names=self._scan_label_lists(name, kind))
         if kind == "category":
             absent = bool(profile.placeholders & self.gap_spellings)
             return column(names=self._categories(name, role), missing=absent and role != "label")
@@ -607,7 +579,7 @@ def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]
     if column.kind == "category" and profile.counts["number"] >= profile.counts["word"] > 0:
         yield f"mixes numbers and words ({profile.first['word']})"
     if column.kind == "category" and column.role == "label" and labels.find_separator(set(column.names)):
-        yield "each value is one class, not a list (see --label-kind)"
+        yield "each value is one class, not a list"
     spellings = Counter(name.casefold() for name in column.names)
     variants = [name for name in column.names if spellings[name.casefold()] > 1]
     if variants:

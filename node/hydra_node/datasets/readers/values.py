@@ -62,12 +62,10 @@ def converter(column: Column) -> Callable[[Any], Any]:
     """Return a function that converts a value for `column`, or raises ValueError or TypeError with the reason."""
     if column.role == "tools":
         return to_tools
-    indices = {name: index for index, name in enumerate(column.names)}
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
         "number": partial(_to_date, column.date) if column.date else _to_number,
         "category": partial(_to_category, column.names, index_spellings(column.names)),
-        "categories": lambda names: sorted(set(_to_indices(indices, names))),
         "image": to_image,
         "audio": _to_clip,
         "messages": partial(to_messages, is_prompt=column.role == "prompt"),
@@ -148,13 +146,6 @@ def _to_category(names: Sequence[str], indices: dict[str, int], value: Any) -> i
     return indices.get(name)
 
 
-def _to_indices(indices: dict[str, int], names: list[str]) -> list[int]:
-    for name in names:
-        if name not in indices:
-            raise ValueError(f"{name[:60]!r} is not one of {abbreviate(list(indices))}")
-    return [indices[name] for name in names]
-
-
 def _to_array(column: Column, value: Any) -> NDArray[Any]:
     array = np.asarray(value)
     if array.shape not in (column.shape, (math.prod(column.shape),)) or array.dtype.kind not in "biuf":
@@ -182,33 +173,15 @@ def list_length(value: Any) -> int:
     return value.size if isinstance(value, np.ndarray) else len(value)
 
 
-def split(value: Any, separator: str | None = None) -> list[Any]:
-    """Return the items of a cell.
-
-    Args:
-        value: A list, a text or a single item.
-        separator: What divides a text that is not a written list. None stands for whitespace, and "" for nothing.
-
-    Raises:
-        ValueError: An item is neither a string nor a number.
-    """
+def without_list(value: Any) -> Any:
+    """Return the item in a list of one, None for an empty list, and any other value as it is. Raises ValueError."""
+    if not is_list(value) or list_length(value) > 1:
+        return value
+    if not list_length(value):
+        return None
     if isinstance(value, str):
-        return _split_text(value, separator)
-    if isinstance(value, np.ndarray):
-        value = value.tolist()
-    items = value if isinstance(value, list) else [value]
-    for item in items:
-        if not isinstance(item, str | int | float):
-            raise ValueError(f"{str(item)[:60]} is neither a string nor a number")
-    return items
-
-
-def _split_text(text: str, separator: str | None) -> list[Any]:
-    if is_list(text):
-        # Item by item, because NumPy writes no commas, and Python would join adjacent strings.
-        return [_read_item(item) for item in _ITEM.findall(text)]
-    parts = [text] if separator == "" else text.split(separator)
-    return [part for part in parts if part.strip()]
+        return _read_item(_ITEM.findall(value)[0])
+    return value.item() if isinstance(value, np.ndarray) else value[0]
 
 
 def _read_item(literal: str) -> Any:

@@ -42,6 +42,4 @@ def _format(column: Column, value: Any) -> str:
             return repr(value).removesuffix(".0")
         case "messages":
             return "\n".join(message["content"] for message in value)
-        case "categories":
-            return ", ".join(value)
     return str(value)

@@ -59,10 +59,7 @@ def predict(path):
     image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
     scores = model(**processor(image.convert("RGB"), return_tensors="pt")).logits[0]
 """
-_ANSWERS = {
-    "category": "    return model.config.id2label[scores.argmax().item()]\n",
-    "categories": "    return [name for index, name in model.config.id2label.items() if scores[index] > 0]\n",
-}
+_BEST_CLASS = "    return model.config.id2label[scores.argmax().item()]\n"
 _ENCODE_CHAT = """
 def encode(prompt):  # a text, or a list of messages
     messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
@@ -133,10 +130,9 @@ def _loading_code(recipe: TransformersRecipe) -> str:
 
 
 def _predicting_code(recipe: TransformersRecipe) -> str:
-    label_kind = recipe.task.traits.label_kind
-    if label_kind:
+    if not recipe.task.generates:
         scoring = _SCORE_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _SCORE_TEXT
-        return scoring + _ANSWERS[label_kind]
+        return scoring + _BEST_CLASS
     if recipe.task is Task.TRANSCRIPTION:
         return _TRANSCRIBE
     if recipe.prompt_format is PromptFormat.CHAT:

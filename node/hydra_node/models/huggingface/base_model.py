@@ -241,7 +241,7 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
         raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
     if not head.is_unchanged and set(head.saved) & set(head.outputs):
         saved = load(folder, task, (), seed, lambda _: None)
-        heads.copy_known_outputs(output_layer(saved), output_layer(model), head, task)
+        heads.copy_known_outputs(output_layer(saved), output_layer(model), head)
     return model
 
 

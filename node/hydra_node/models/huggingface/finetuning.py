@@ -65,7 +65,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
     _check_options(options, task, from_scratch)
 
     # Load the model with a head for the task, and decide which weights to train.
-    names = _output_names(task, data.columns)
+    names = () if task.generates else class_names(data.columns)
     model = base_model.load(folder, task, names, options.seed, note)
     if options.lora is None and not options.head_only and not from_scratch:
         rank = base_model.choose_lora_rank(model)
@@ -163,19 +163,7 @@ def _infer_task(columns: Sequence[Column]) -> Task:
         return Task.IMAGE_CLASSIFICATION
     if any(column.kind == "audio" for column in with_role(columns, "input")):
         return Task.TRANSCRIPTION
-    label_kinds = [column.kind for column in with_role(columns, "label")]
-    for task in Task:
-        if task.traits.label_kind in label_kinds:
-            return task
-    return Task.TEXT_CLASSIFICATION if label_kinds else Task.CAUSAL_LM
-
-
-def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
-    """Return the names of a head's outputs; none for a task that generates text. Raises InvalidRequestError."""
-    kind = task.traits.label_kind
-    if kind is None:
-        return ()
-    return class_names(columns, kind)
+    return Task.TEXT_CLASSIFICATION if with_role(columns, "label") else Task.CAUSAL_LM
 
 
 def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> None:

@@ -1,6 +1,5 @@
 """Decide which outputs a classifier has in a job, and carry over those that an earlier training has taught it."""
 
-import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -62,7 +61,7 @@ def _saved_outputs(config: Any, task: Task) -> tuple[str, ...]:
 
 
 @torch.no_grad()
-def copy_known_outputs(saved: nn.Linear, layer: nn.Linear, plan: HeadPlan, task: Task) -> None:
+def copy_known_outputs(saved: nn.Linear, layer: nn.Linear, plan: HeadPlan) -> None:
     """Give `layer` the rows of the `saved` output layer that have the same name. No other label is predicted yet."""
     saved_rows = {name: row for row, name in enumerate(plan.saved)}
     rows = [row for row, name in enumerate(plan.outputs) if name in saved_rows]
@@ -70,8 +69,5 @@ def copy_known_outputs(saved: nn.Linear, layer: nn.Linear, plan: HeadPlan, task:
     for name, parameter in layer.named_parameters():
         known = saved.get_parameter(name)[sources]
         parameter.data = parameter.data.to(known.dtype)
-        if task.traits.label_kind == "categories":  # each label applies if its own score is positive
-            parameter.fill_(-math.log(len(plan.outputs)) if name == "bias" else 0)
-        else:  # the mean of the known scores never exceeds the best of them
-            parameter.copy_(known.double().mean(dim=0))
+        parameter.copy_(known.double().mean(dim=0))  # the mean of the known scores never exceeds the best of them
         parameter[rows] = known

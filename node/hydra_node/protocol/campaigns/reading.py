@@ -163,9 +163,7 @@ def _group_kinds(table: Table, wants: Sequence[str]) -> dict[str, Kind]:
 
 
 def _limit(table: Table, column: Column, column_count: int) -> int:
-    """Return the most samples of a recording, or the most bytes of a text, name or list."""
-    if column.kind == "categories":
-        return len(msgspec.json.encode(column.names))
+    """Return the most samples of a recording, or the most bytes of a text, name or conversation."""
     if column.kind == "audio":
         seconds = _HEADROOM * column.shape[0] / audio.SAMPLE_RATE
         return min(max(math.ceil(seconds), MIN_RECORDING_SECONDS), audio.MAX_SECONDS) * audio.SAMPLE_RATE
@@ -251,8 +249,6 @@ def _item_value(column: Column, value: Any) -> Any:
         return resize(images.decode(value), column.shape)
     if column.kind == "category":
         return column.names[value]
-    if column.kind == "categories":
-        return [column.names[index] for index in value]
     return value
 
 

@@ -26,7 +26,7 @@ _TABLE_KINDS = frozenset({"number", "category", "array"})
 _CONTENT_ROLES = ("input", "prompt", "completion")
 _KINDS_BY_ROLE = {
     "input": {*_TEXT_KINDS, *_TABLE_KINDS, "image", "audio"},
-    "label": {"category", "categories", "number"},
+    "label": {"category", "number"},
     "prompt": {"text", "messages"},
     "completion": {"text", "messages"},
     "system": {"text"},

@@ -113,5 +113,4 @@ def _describe(column: Column) -> str:
     return {
         "image": "the name of your photo, saved in the same folder",
         "category": f"one of {names}",
-        "categories": f'a list like ["a", "b"], of {names}',
     }.get(column.kind, column.describe())

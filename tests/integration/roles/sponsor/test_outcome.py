@@ -153,18 +153,6 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("task", "unknown"), [(Task.MULTI_LABEL, "bad,film")])
-def test_a_row_is_right_only_if_all_its_labels_are(ipfs, task, unknown):
-    taught = ROWS[task]
-    _, label = taught[0]
-    trained, loss = train(ipfs, "bert", write("data.json", taught * 20), steps=150)
-    assert loss < 0.1
-    rows = [*taught, taught[0] | {label: taught[1][label]}, taught[0] | {label: unknown}]
-    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), (), ReadOptions()), print)
-    assert outcome.overall.score.value == len(taught) / len(rows)
-
-
-@pytest.mark.slow
 def test_a_generator_has_the_loss_that_training_measures(ipfs):
     trained, loss = train(ipfs, "llama", write("data.json", ROWS[Task.CAUSAL_LM][:1] * 8), steps=3)
     [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()), print)

@@ -25,14 +25,12 @@ from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
 from hydra_node.roles.sponsor.jobs import export, trained_model
 from tests.support.ipfs.datasets import picture, write_files
-from tests.support.pipelines import predict
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
 from tests.support.training.validation import measured
 
 # The task that each kind of data gets by default. A task that only `--task` selects needs no entry.
 ROWS: dict[Task, list[dict]] = {
-    Task.MULTI_LABEL: [{"text": text, "label": text.replace(" ", ",")} for text in ("good film", "good", "film")],
     Task.TEXT_CLASSIFICATION: [{"text": "good film", "rating": 5}, {"text": "bad", "rating": 1}],
     Task.CAUSAL_LM: [{"src": "good film", "tgt": "yes no"}, {"src": "very very bad", "tgt": "bad"}],
 }
@@ -79,7 +77,8 @@ def test_every_task_learns(ipfs, draft, tmp_path, task):
 
 
 def test_a_named_task_decides_how_labels_are_read(draft):
-    assert draft("bert", ROWS[Task.MULTI_LABEL], task=Task.TEXT_CLASSIFICATION).module.config.num_labels == 3
+    rows = [{"text": text, "label": text.replace(" ", ",")} for text in ("good film", "good", "film")]
+    assert draft("bert", rows, task=Task.TEXT_CLASSIFICATION).module.config.num_labels == 3
 
 
 def test_lora_is_the_default_unless_the_model_is_small_or_convolutional(draft, monkeypatch, tmp_path):
@@ -107,21 +106,13 @@ def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("task", "model", "answer"),
-    [
-        (Task.MULTI_LABEL, "bert", {"good", "film"}),
-        (Task.TEXT_CLASSIFICATION, "bert", "5"),
-        (Task.TEXT_CLASSIFICATION, "gpt2", "5"),
-    ],
-)
-def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, task, model, answer):
+@pytest.mark.parametrize("model", ["bert", "gpt2"])
+def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, model):
     monkeypatch.setattr(saving, "call_once", lambda call, *_: call())  # a sandbox would import transformers again
     monkeypatch.setattr(saving, "start_in_advance", lambda *_: None)
     # Copies are never held out apart from each other, so one row has an input of its own.
-    name, value = next(iter(ROWS[task][1].items()))
-    unseen = ROWS[task][1] | {name: f"very {value}"}
-    rows, out = [*ROWS[task] * 20, unseen], tmp_path / "out"
+    rows = [*ROWS[Task.TEXT_CLASSIFICATION] * 20, {"text": "very bad", "rating": 1}]
+    out = tmp_path / "out"
     spec = store_program(ipfs, draft(model, rows, steps=80, batch=8, lr=0.02), TrainingOptions())
     program = open_program(ipfs, spec)
     train, validation = open_samples(ipfs, program).split(spec)
@@ -137,13 +128,8 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
         metrics["before"]["loss"], rel=0.01
     )
     assert PlainModel(out, data).evaluate()["loss"] == pytest.approx(metrics["after"]["loss"], abs=0.01)
-    [given] = predict(task, out, ["good film"])
-    if task is Task.TEXT_CLASSIFICATION:
-        assert given.split()[0] == answer
-    elif task is Task.MULTI_LABEL:
-        assert set(given.split()[::2]) == answer
-    else:
-        assert given == answer
+    [best] = transformers.pipeline("text-classification", model=str(out))("good film")
+    assert best["label"] == "5"
 
     monkeypatch.chdir(out)
     exec((out / "README.md").read_text().split("```python")[1].split("```")[0], {})
@@ -152,20 +138,13 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
 AMHARIC = "ውሃው ዛሬ ንጹህ ነው"
 
 
-@pytest.mark.parametrize(
-    ("model", "row", "column", "shown"),
-    [
-        ("bert", {"text": "good film"}, "text", r"\[CLS] good film \[SEP] -> \[\[[ab]]]"),
-        ("bert", {"text": "good", "label": ["a", "b"]}, "text", r".* -> \[\[a, b]]"),
-    ],
-)
-def test_a_sample_is_shown_unless_one_language_is_unreadable(draft, model, row, column, shown):
-    rows = [{"label": label} | row for label in "ab" * 30]
-    assert re.fullmatch(shown, draft(model, rows).sample)
-    unreadable = [rows[0] | {column: AMHARIC}]
-    draft(model, rows + unreadable)  # one stray row stops nothing
-    with pytest.raises(HydraError, match=f"6 of 66 rows.*row 61, column '{column}'.*multilingual model.*--model"):
-        draft(model, rows + unreadable * 6)
+def test_a_sample_is_shown_unless_one_language_is_unreadable(draft):
+    rows = [{"text": "good film", "label": label} for label in "ab" * 30]
+    assert re.fullmatch(r"\[CLS] good film \[SEP] -> \[\[[ab]]]", draft("bert", rows).sample)
+    unreadable = [rows[0] | {"text": AMHARIC}]
+    draft("bert", rows + unreadable)  # one stray row stops nothing
+    with pytest.raises(HydraError, match=r"6 of 66 rows.*row 61, column 'text'.*multilingual model.*--model"):
+        draft("bert", rows + unreadable * 6)
 
 
 def test_emoji_do_not_make_a_text_unreadable(draft):

@@ -43,7 +43,6 @@ def chat(n: int, system: str = "Be brief.", **reply) -> list[dict]:
 
 UNCHECKED: dict[str, Callable[[int], dict]] = {
     "numbers": lambda n: {"income": 397317001 + n**3, "area": n * 37 % 61 / 7, "target": n + 0.1},
-    "several labels": lambda n: {"text": sentence(n), "labels": ["rain", "road", "école"][n % 3 :]},
 }
 CHECKED: dict[str, Callable[[int], dict]] = {
     "unlabeled": lambda n: {"text": sentence(n)},
@@ -138,7 +137,7 @@ def test_recordings_come_back_exactly_and_another_transcript_makes_no_copy_new()
 
 def test_a_numeric_label_that_would_overflow_a_job_is_refused(tmp_path):
     targets = [n + 0.5 for n in range(57)] + [900.5, 1e30, -1e30]
-    rows = [{"text": sentence(n), "target": target} for n, target in enumerate(targets)]
+    rows = [UNCHECKED["numbers"](n * 7 % 60) | {"target": target} for n, target in enumerate(targets)]
     view, reference = collect(write_rows(tmp_path / "a.jsonl", rows[:30]))
     (scored,) = score(view, reference, read_items(write_rows(tmp_path / "b.jsonl", rows[30:]), view))
     assert scored.reasons[-3:] == ("", "out-of-distribution", "out-of-distribution")

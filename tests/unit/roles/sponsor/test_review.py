@@ -202,9 +202,8 @@ async def test_the_command_hides_flagged_texts_and_restores_them(
     assert kept(delivery, ledger)[1] == (0, 1, 2)
 
 
-def test_numbers_and_lists_are_shown_as_they_were_sent() -> None:
-    row = {"count": 397317001.0, "tags": ["O", "PER"], "topics": []}
-    assert [cell.text for cell in display.cells(row)] == ["397317001", "O | PER", ""]
+def test_numbers_are_shown_as_they_were_sent() -> None:
+    assert [cell.text for cell in display.cells({"count": 397317001.0})] == ["397317001"]
 
 
 def test_the_command_shows_the_columns_of_a_recording(

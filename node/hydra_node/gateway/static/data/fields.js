@@ -151,20 +151,17 @@ function categoryField(column, saved) {
     return inputField(name, input, (text) => parseCategory(text, names), h("datalist", { id: list }, suggestions));
   }
   // Nothing is chosen at first, because people tend to accept a default.
-  if (names.length <= MAX_CHOICES_LISTED) return choiceField(column, "radio");
+  if (names.length <= MAX_CHOICES_LISTED) return choiceField(column);
   return inputField(name, h("select", {}, h("option"), options(names, -1)), (position) => names[position]);
 }
 
 /** @returns {Field} */
-function choiceField({ name, names }, type) {
-  const boxes = names.map(() => h("input", { type, name: `choice-${name}` }));
+function choiceField({ name, names }) {
+  const boxes = names.map(() => h("input", { type: "radio", name: `choice-${name}` }));
   const labels = names.map((each, index) => h("label", { class: "check" }, boxes[index], h("bdi", {}, each)));
   return {
     element: h("fieldset", {}, h("legend", {}, h("bdi", {}, titleOf(name))), labels),
-    read() {
-      const chosen = names.filter((_, index) => boxes[index].checked);
-      return type === "checkbox" ? chosen : (chosen[0] ?? null);
-    },
+    read: () => names.find((_, index) => boxes[index].checked) ?? null,
     clear() {
       for (const box of boxes) box.checked = false;
     },
@@ -212,7 +209,6 @@ const FIELDS = {
   image: imageField,
   number: numberField,
   category: categoryField,
-  categories: (column) => choiceField(column, "checkbox"),
   messages: messagesField,
   text: ({ name }) => inputField(name, textArea(), (text) => text),
 };

@@ -9,7 +9,7 @@ import { playButton } from "./audio.js";
 /** @typedef {{id: number, cells: Map<string, any>, prompt?: Prompt}} Item Has the visitor's cells by column name. */
 
 const MISSING = 0xffff_ffff;
-const TEXTUAL = ["text", "category", "categories", "messages"];
+const TEXTUAL = ["text", "category", "messages"];
 
 // The names by which Hydra recognizes columns are English, whatever the sponsor's language.
 const TITLES = new Map(
@@ -76,7 +76,6 @@ export function previewCell({ name, kind, date }, value) {
   if (kind === "audio") return { name, clip: value };
   if (kind === "image") return { name, image: value.thumbnail };
   if (kind === "messages") return { name, text: value.map((each) => each.content).join("\n") };
-  if (Array.isArray(value)) return { name, text: value.join(", ") };
   return { name, text: date ? new Date(1000 * value).toISOString().slice(0, 16).replace("T00:00", "") : String(value) };
 }
 

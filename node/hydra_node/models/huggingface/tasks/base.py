@@ -106,14 +106,11 @@ class Preprocessor(ABC):
         """Describe the result of `label`."""
         return Feed(name="label", dtype="int32", minimum=0, maximum=self.model.config.num_labels - 1)
 
-    def label(self, row: Row) -> Any:
-        """Return a row's class, or its list of classes, as the model numbers them."""
+    def label(self, row: Row) -> int:
+        """Return a row's class, as the model numbers it."""
         [column] = with_role(self.columns, "label")
-        value = required(row, column.name)
-        ids = self.model.config.label2id
-        if isinstance(value, list):
-            return [ids[column.names[index]] for index in value]
-        return ids[column.names[value]]
+        name = column.names[required(row, column.name)]
+        return int(self.model.config.label2id[name])
 
 
 def required(row: Row, column: str) -> Any:

@@ -1,17 +1,13 @@
-"""Tasks that label a text: with a class, or with several."""
+"""Text classification."""
 
-import math
 from collections.abc import Iterator
 from typing import Any
 
-import numpy as np
-from torch import Tensor, nn
-from torch.nn import functional
+from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row
 from hydra_node.models.draft import classification_loss
-from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks.base import Batch
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs
 from hydra_node.models.options import InvalidRequestError
@@ -58,32 +54,3 @@ class TextClassification(TextPreprocessor):
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
         return classification_loss(TextClassification.logits(model, batch), batch["label"])
-
-
-class MultiLabel(TextClassification):
-    """A 0 or a 1 for every class. A sample is correct only if every class is."""
-
-    def prepare(self) -> list[Feed]:
-        bias = base_model.output_layer(self.model).bias
-        if bias is not None and not bias.any():
-            # A new head would spend most of a short job on learning that few classes apply (arXiv 1708.02002, 3.3).
-            nn.init.constant_(bias, -math.log(len(bias) - 1))
-        return super().prepare()
-
-    def label_feed(self) -> Feed:
-        return Feed(name="label", dtype="float32", shape=(self.model.config.num_labels,))
-
-    def label(self, row: Row) -> Any:
-        applies = np.zeros(self.model.config.num_labels, np.uint8)
-        applies[super().label(row)] = 1
-        return applies
-
-    def _describe_label(self, label: Any) -> str:
-        return ", ".join(self.model.config.id2label[index] for index in np.flatnonzero(label))
-
-    @staticmethod
-    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
-        logits = model(**text_inputs(model, batch)).logits
-        losses = functional.binary_cross_entropy_with_logits(logits, batch["label"], reduction="none")
-        mistakes = ((logits > 0).float() != batch["label"]).float().sum(dim=1)
-        return {"loss": losses.mean(dim=1), "correct": (mistakes == 0).float()}

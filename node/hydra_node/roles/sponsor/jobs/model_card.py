@@ -34,7 +34,6 @@ tags: [hydra]
 {usage}"""
 _METRIC_NOTES: dict[columns.LabelKind | None, str] = {
     None: "- Loss and accuracy are per predicted token.",
-    "categories": "- A sample is correct if exactly its classes score above 0.5.",
     "number": "- The loss refers to standardized labels. The error and the model's output have their original unit.",
 }
 

@@ -28,7 +28,6 @@ def score(row):
 """
 SCORES = {
     Task.TEXT_CLASSIFICATION: "score = lambda row: predict(row['premise'], row['hypothesis']) == row['label']",
-    Task.MULTI_LABEL: "score = lambda row: set(predict(row['text'])) == set(row['label'].split(','))",
     Task.IMAGE_CLASSIFICATION: "score = lambda row: predict('../' + row['image']) == row['label']",
 }
 
@@ -51,17 +50,15 @@ def make_row(task, folder, number):
     text = " ".join(words)
     if task is Task.IMAGE_CLASSIFICATION:
         return {"image": save_photo(folder, number, number % 2), "label": ("bottom", "top")[number % 2]}
-    return {
-        Task.TEXT_CLASSIFICATION: {"premise": text, "hypothesis": " ".join(words[:3]), "label": words[0]},
-        Task.MULTI_LABEL: {"text": text, "label": ",".join(sorted(set(words[:2])))},
-    }.get(task, {"prompt": text, "completion": words[0]})
+    if task is Task.TEXT_CLASSIFICATION:
+        return {"premise": text, "hypothesis": " ".join(words[:3]), "label": words[0]}
+    return {"prompt": text, "completion": words[0]}
 
 
 @pytest.mark.parametrize(
     ("task", "kind", "options"),
     [
         (Task.TEXT_CLASSIFICATION, "bert", {"max_length": 12}),
-        (Task.MULTI_LABEL, "bert", {"max_length": 6}),
         (Task.IMAGE_CLASSIFICATION, "resnet", {"image_size": 24, "lora": 0}),
         (Task.CAUSAL_LM, "gpt2", {}),
         (Task.CAUSAL_LM, "llama", {"max_length": 48}),

@@ -26,7 +26,6 @@ def rows_of(task, classes):
         text = " ".join(words)
         return {
             Task.TEXT_CLASSIFICATION: {"text": text, "label": name},
-            Task.MULTI_LABEL: {"text": text, "label": ",".join(sorted(set(words)))},
             Task.IMAGE_CLASSIFICATION: {"image": f"{name}.png", "label": name},
             Task.TRANSCRIPTION: {"audio": f"{name}.wav", "text": text},
         }.get(task, {"prompt": text, "completion": name})

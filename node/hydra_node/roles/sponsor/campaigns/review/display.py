@@ -40,13 +40,11 @@ def cells(row: Row) -> Iterator[Cell]:
             case bytes():
                 width, height = images.decode(value).size
                 yield Cell(name, f"(a picture of {width} x {height} pixels)", value)
-            case [dict(), *_]:
+            case list():
                 for message in value:
                     yield Cell(visible(message["role"]), visible(message["content"]))
                     further = sorted(message.keys() - {"role", "content"})
                     yield from (Cell(visible(field), visible(str(message[field]))) for field in further)
-            case list():
-                yield Cell(name, visible(" | ".join(value)))
             case np.ndarray() if value.dtype == np.int16:  # no other kind of column has this type
                 yield Cell(name, f"(a recording of {len(value) / audio.SAMPLE_RATE:.1f} s)", wav=audio.encode(value))
             case np.ndarray():

@@ -29,7 +29,7 @@ Prediction = str | float | WordErrors | None
 
 
 def metric_of(recipe: KnownRecipe) -> Metric:
-    """Return how a model is judged. A row with several classes is accurate only if all of them are."""
+    """Return how a model is judged."""
     if isinstance(recipe, TransformersRecipe) and recipe.task.generates:
         return Metric.WORD_ERROR if recipe.task is Task.TRANSCRIPTION else Metric.LOSS
     if isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
@@ -103,10 +103,7 @@ class _Runner:
 
     def predict(self, row: Row) -> Prediction:
         for label in with_role(self.recipe.columns, "label"):
-            if self.recipe.task.traits.label_kind == "category":
-                return self._classify(row | {label.name: 0})  # its own class may be one that the model lacks
-            if label.kind == "categories" and max(row[label.name], default=0) >= len(label.names):
-                return 0.0
+            return self._classify(row | {label.name: 0})  # its own class may be one that the model lacks
         return self._score(row)
 
     def _classify(self, row: Row) -> str | None:
@@ -123,11 +120,7 @@ class _Runner:
         if not math.isfinite(loss):
             raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower `lr`")
         targets = sum(float(each.get("targets", 1)) for each in results)
-        match metric_of(self.recipe):
-            case Metric.LOSS:
-                return loss / targets
-            case _:
-                return float(sum(float(each["correct"]) for each in results) == targets)
+        return loss / targets
 
     def _batches(self, row: Row) -> Iterator[dict[str, torch.Tensor]]:
         for sample in self.preprocessor.encode(row):
