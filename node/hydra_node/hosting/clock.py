@@ -72,6 +72,7 @@ class PausingProducer(BlockProducer):
         chain: The chain to extend.
         treasury: The only account whose transactions make a block during a pause. Each block is a second later than
             its parent, so any other sender could keep the clock running.
+        validator: The account of the host's validator. Like the treasury, it does not wait for its turn.
         saved_time: Where the chain's time is kept across restarts.
         resume_at: The chain time that was last saved there.
 
@@ -79,10 +80,13 @@ class PausingProducer(BlockProducer):
         is_paused: Whether the clock stands still.
     """
 
-    def __init__(self, chain: EvmChain, treasury: bytes, saved_time: SavedTime, resume_at: int) -> None:
+    def __init__(
+        self, chain: EvmChain, treasury: bytes, validator: bytes, saved_time: SavedTime, resume_at: int
+    ) -> None:
         super().__init__(chain, block_time=1)
         self.is_paused = True
         self._treasury = treasury
+        self._own_accounts = {treasury, validator}
         self._saved_time = saved_time
         self._published = resume_at
         self._now = float(self.chain_time())
@@ -105,12 +109,14 @@ class PausingProducer(BlockProducer):
         return round(seconds)
 
     def _candidates(self) -> list[SignedTransactionAPI]:
-        """Return the executable transactions, with the senders that have waited longest for a turn in front.
+        """Return the executable transactions: first the host's own, then those whose senders have waited longest.
 
         A block has room for about a second of work. In the order of their arrival, a member's backlog of expensive
-        transactions would make the validator miss the deadline of its vote.
+        transactions would hold up everybody. Turns alone would still make the validator miss the deadline of its vote,
+        since one person can join with many wallets, each of which gets a turn.
         """
-        return sorted(super()._candidates(), key=lambda each: self._last_turn.get(each.sender, 0))
+        in_turn = sorted(super()._candidates(), key=lambda each: self._last_turn.get(each.sender, 0))
+        return sorted(in_turn, key=lambda each: each.sender not in self._own_accounts)
 
     def run(self) -> None:
         while not self._stopped.wait(TICK_SECONDS):

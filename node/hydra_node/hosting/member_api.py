@@ -5,6 +5,7 @@ code runs. They can call Hydra's contracts and transfer ether, and nothing else.
 """
 
 import functools
+import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -32,6 +33,12 @@ MAX_GAS = 5_000_000
 MAX_CALL_BYTES = 40 << 10
 MAX_PENDING = 64
 """The most transactions that one account may have waiting, so that it cannot fill the pool."""
+MAX_SIMULATIONS = 2
+"""The most calls and estimates that run at once for all members together.
+
+They share the interpreter with the miner and with the validator's requests. A budget for each member does not protect
+those, since one person can join with many wallets.
+"""
 GAS_PER_SECOND = 1_000_000
 """About what py-evm executes."""
 REQUEST_SECONDS = 0.001
@@ -56,6 +63,7 @@ _OPENINGS = tuple(
     for contract, function in (("TrainingRegistry", "openTraining"), ("SubmissionRegistry", "openCampaign"))
 )
 """How the calls begin that open a job or campaign. No contract makes such a call for somebody else."""
+_simulating = threading.Semaphore(MAX_SIMULATIONS)
 
 
 @dataclass(slots=True)
@@ -131,12 +139,14 @@ class MemberApi:
 
     def _call(self, message: SimulatedCall, tag: BlockTag = "latest") -> Any:
         check_call(self._deployment, message.to or b"", message.payload)
-        return self._unrestricted["eth_call"](message, tag)
+        with _simulating:
+            return self._unrestricted["eth_call"](message, tag)
 
     def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> Any:
         check_call(self._deployment, message.to or b"", message.payload)
         self._check_sponsor(message.sender, message.payload)  # so that a client learns it before it signs
-        return self._chain.estimate_gas(message, tag)
+        with _simulating:
+            return self._chain.estimate_gas(message, tag)
 
     def _standing(self, account: str) -> Any:
         member, owner = self._book().with_account(account), self._book().owner

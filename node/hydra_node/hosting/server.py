@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import msgspec
+from eth_utils.address import to_canonical_address
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
@@ -65,7 +66,8 @@ async def run(folder: HostFolder) -> None:
             database, HOSTED_CHAIN, int(time.time()), {treasury.account_of(folder): treasury.TREASURY_WEI}
         )
         saved_time = SavedTime(folder.path / "chain" / "time")
-        producer = PausingProducer(chain, treasury.account_of(folder), saved_time, saved_time.read())
+        validator = to_canonical_address(ServiceProcess(folder, HostService.VALIDATOR).account)
+        producer = PausingProducer(chain, treasury.account_of(folder), validator, saved_time, saved_time.read())
 
         # 2. Open the port, at which the host's peer relays for members.
         listen = reach.listen_host(options, "::" if is_dualstack("::") else ANY_IPV4)

@@ -1,9 +1,10 @@
 """Structured logging with job, round and step context: text on a terminal, JSON Lines otherwise."""
 
+import itertools
 import json
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -42,11 +43,30 @@ def _named_refusals(template: str, hour: int) -> set[str]:
     return set()
 
 
+def _is_within_limit(record: logging.LogRecord) -> bool:
+    """Return whether to write a record. Libraries log a traceback for each odd request, which anybody can repeat."""
+    if not record.exc_info or record.levelno < logging.WARNING:
+        return True
+    # Not by the line that logs: for a failed task, that is wherever the garbage collector happens to run.
+    counter = _traceback_counter(record.name, str(record.exc_info[0]), int(time.monotonic() // 3600))
+    return next(counter) < MAX_REFUSALS_PER_HOUR
+
+
+@lru_cache(maxsize=256)
+def _traceback_counter(logger: str, kind: str, hour: int) -> Iterator[int]:
+    """Return the one counter of the tracebacks of a `kind` of exception that a logger has had in an hour."""
+    return itertools.count()
+
+
 def configure(level: str, stream: TextIO) -> None:
-    """Log to `stream` at `level`, such as "info", and above, unless logging is already configured."""
+    """Log to `stream` at `level`, such as "info", and above, unless logging is already configured.
+
+    At most `MAX_REFUSALS_PER_HOUR` tracebacks of one type of exception are written for each logger in an hour.
+    """
     if logging.getLogger().handlers:
         return
     handler = logging.StreamHandler(stream)
+    handler.addFilter(_is_within_limit)
     handler.setFormatter(_TextFormatter() if stream.isatty() else _JsonFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
     # Third-party loggers stay at WARNING: their lower levels are noise to Hydra's users.

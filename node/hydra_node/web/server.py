@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from aiohttp import hdrs, web
+from aiohttp import EMPTY_PAYLOAD, StreamReader, hdrs, web
 from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler, Middleware
 
@@ -29,6 +29,8 @@ MAX_REQUESTS = 2 * MAX_CONNECTIONS
 """Limit on the requests in progress, which outlive a client that hangs up."""
 MAX_BODY_BYTES = 4096
 """Limit of `request.read()`. A handler that takes more reads `request.content` and sets its own limit."""
+MAX_HEAD_BYTES = 32 << 10
+"""The most that a client may send in a row without completing a request's headers or adding to its body."""
 IDLE_SECONDS = 20.0
 """Time for a TLS handshake, and for each request's headers."""
 _READ_BYTES = 2**16
@@ -60,6 +62,32 @@ def _is_own_failure(record: logging.LogRecord) -> bool:
 
 _requests_log = log.getChild("requests")
 _requests_log.addFilter(_is_own_failure)
+
+
+class _Connection(web.RequestHandler):
+    """A connection that ends if its client exceeds `MAX_HEAD_BYTES`, or if more than one request waits for its turn.
+
+    aiohttp would parse 32 requests ahead, each with a megabyte of headers, before any middleware could refuse them.
+    Browsers and proxies send a request only after the previous response.
+    """
+
+    _latest_body: StreamReader = EMPTY_PAYLOAD
+    _head_bytes = 0
+
+    def data_received(self, data: bytes) -> None:
+        waiting = len(self._messages)
+        body_bytes = self._latest_body.total_bytes
+        super().data_received(data)
+        if self._payload_parser is not None:  # a WebSocket has a limit of its own
+            return
+        has_new_request = len(self._messages) > waiting
+        has_advanced = has_new_request or self._latest_body.total_bytes > body_bytes
+        self._head_bytes = 0 if has_advanced else self._head_bytes + len(data)
+        if has_new_request:
+            _, self._latest_body = self._messages[-1]
+        if self.transport is not None and (self._head_bytes > MAX_HEAD_BYTES or len(self._messages) > 1):
+            log_refusal(log, "refused an HTTP client that sent too many headers or requests at once")
+            self.transport.abort()
 
 
 def client_subnet(request: web.Request) -> str:
@@ -135,15 +163,7 @@ class WebServer:
             raise HydraError(
                 f"cannot serve the page at {host}:{port} ({error.strerror})", remedy="choose another --web"
             ) from None
-        runner = web.AppRunner(
-            self._app,
-            logger=_requests_log,
-            access_log=None,
-            shutdown_timeout=0.5,
-            keepalive_timeout=IDLE_SECONDS,
-            auto_decompress=False,
-            read_bufsize=_READ_BYTES,
-        )
+        runner = web.AppRunner(self._app, shutdown_timeout=0.5)
         tasks = TaskOwner()
         with listener:
             listener.setblocking(False)
@@ -175,12 +195,21 @@ class WebServer:
                 del self._sockets[oldest]
                 with contextlib.suppress(OSError):  # already disconnected
                     oldest.shutdown(socket.SHUT_RDWR)
-            tasks.start(self._connect(client, server(), tls))
+            tasks.start(self._connect(client, server, tls))
             await asyncio.sleep(0)  # sock_accept does not yield while connections are queued
 
-    async def _connect(self, client: socket.socket, handler: web.RequestHandler, tls: ssl.SSLContext | None) -> None:
+    async def _connect(self, client: socket.socket, server: web.Server, tls: ssl.SSLContext | None) -> None:
         """Hand a connection to aiohttp, which would wait for its first request without a limit."""
         loop = asyncio.get_running_loop()
+        handler = _Connection(
+            server,
+            loop=loop,
+            logger=_requests_log,
+            access_log=None,  # type: ignore[arg-type]  # the documented way to have none
+            keepalive_timeout=IDLE_SECONDS,
+            auto_decompress=False,
+            read_bufsize=_READ_BYTES,
+        )
         timeout = IDLE_SECONDS if tls else None
         protocol = _ShortReads(handler)
         self._silent.add(handler)

@@ -150,6 +150,51 @@ async def test_slow_clients_are_disconnected(sent: bytes, monkeypatch: pytest.Mo
         writer.close()
 
 
+OPEN_HEAD = b"POST /busy HTTP/1.1\r\nHost: localhost\r\n"
+LARGE_FIELDS = b"".join(b"X-%d: %s\r\n" % (number, 8000 * b"a") for number in range(100))
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        OPEN_HEAD + LARGE_FIELDS,
+        OPEN_HEAD + b"\r\n" + OPEN_HEAD + LARGE_FIELDS + b"\r\n",
+        OPEN_HEAD + b"Transfer-Encoding: chunked\r\n\r\n0\r\n" + LARGE_FIELDS,
+        3 * (OPEN_HEAD + b"Content-Length: 100000\r\n\r\n" + bytes(100_000)),
+    ],
+    ids=["headers", "headers of a second request", "trailers", "a queue of requests"],
+)
+async def test_a_client_cannot_leave_megabytes_in_the_servers_memory(sent: bytes) -> None:
+    async def never_answer(_request: web.Request) -> web.Response:
+        return await asyncio.Future[web.Response]()
+
+    async with server.Gateway([web.post("/busy", never_answer)]).running("127.0.0.1", 0) as port:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            writer.write(sent)
+            assert await asyncio.wait_for(reader.read(), web_server.IDLE_SECONDS / 2) == b""
+
+
+async def test_one_connection_carries_many_requests_and_large_bodies() -> None:
+    connections = set()
+
+    async def count(request: web.Request) -> web.Response:
+        connections.add(request.protocol)
+        return web.json_response(sum([len(chunk) async for chunk in request.content.iter_chunked(1000)]))
+
+    async def in_chunks() -> AsyncIterator[bytes]:
+        for _ in range(200):
+            yield bytes(20_000)
+
+    async with (
+        server.Gateway([web.post("/count", count)]).running("127.0.0.1", 0) as port,
+        aiohttp.ClientSession(f"http://127.0.0.1:{port}", headers={"Cookie": f"other={8000 * 'a'}"}) as http,
+    ):
+        for body, size in (*[(b"", 0)] * 10, (bytes(10**6), 10**6), (in_chunks(), 4 * 10**6), (b"a", 1)):
+            assert await (await http.post("/count", data=body)).json() == size
+    assert len(connections) == 1
+
+
 def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(web_server, "MAX_CONNECTIONS", 4)
 

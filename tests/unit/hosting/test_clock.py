@@ -25,8 +25,8 @@ from hydra_node.hosting.clock import PausingProducer, SavedTime
 from hydra_node.hosting.member_api import MemberBudget
 
 NIGHT = 8 * 3600
-TREASURY, MEMBER = Account.create(), Account.create()
-FUNDS = {to_canonical_address(each.address): 10**18 for each in (TREASURY, MEMBER)}
+TREASURY, VALIDATOR, MEMBER, *OTHERS = (Account.create() for _ in range(8))
+FUNDS = {to_canonical_address(each.address): 10**18 for each in (TREASURY, VALIDATOR, MEMBER, *OTHERS)}
 RETURN_TIMESTAMP = bytes.fromhex("42 5f 52 6020 5f f3")
 LOG_A_DRAW = b"\x7f" + layout_of(DrawRequested).signature + bytes.fromhex("5f5fa1")
 
@@ -42,7 +42,8 @@ class Machine:
     def start(cls, folder: Path, chain: EvmChain | None = None) -> "Machine":
         chain = chain or EvmChain.open(ChainDatabase.open(None), HOSTED_CHAIN, int(time.time()) - NIGHT, FUNDS)
         saved = SavedTime(folder / "time")
-        producer = PausingProducer(chain, to_canonical_address(TREASURY.address), saved, saved.read())
+        treasury, validator = (to_canonical_address(each.address) for each in (TREASURY, VALIDATOR))
+        producer = PausingProducer(chain, treasury, validator, saved, saved.read())
         producer.is_paused = False
         return cls(producer)
 
@@ -96,10 +97,25 @@ def test_a_backlog_of_one_member_delays_others_by_one_block(machine: Machine, mo
     monkeypatch.setattr(producer_module, "_BUILDING_SHARE", 0)  # as if each transaction took a whole block's time
     for _ in range(10):
         machine.send(MEMBER)
-    machine.send(TREASURY)
+    machine.send(OTHERS[0])
     machine.run([1, 1])
     chain = machine.producer.chain
-    assert chain.state(chain.head).get_nonce(to_canonical_address(TREASURY.address)) == 1
+    assert chain.state(chain.head).get_nonce(to_canonical_address(OTHERS[0].address)) == 1
+
+
+@pytest.mark.parametrize("own", [VALIDATOR, TREASURY], ids=["validator", "treasury"])
+def test_no_number_of_wallets_gets_ahead_of_the_host(
+    own: LocalAccount, machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(producer_module, "_BUILDING_SHARE", 0)
+    machine.send(own)
+    machine.run([1])
+    for wallet in OTHERS:
+        machine.send(wallet)
+    machine.send(own)
+    machine.run([1])
+    chain = machine.producer.chain
+    assert chain.state(chain.head).get_nonce(to_canonical_address(own.address)) == 2
 
 
 def test_no_member_can_move_a_stopped_clock(machine: Machine) -> None:

@@ -2,13 +2,18 @@
 
 import asyncio
 import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import MagicMock
 
 import pytest
 
 from hydra_node.chain.rpc import channel, greeting
 from hydra_node.chain.rpc.hosted import HostAccess
 from hydra_node.devnet.chains import free_port
+from hydra_node.devnet.jsonrpc import SimulatedCall
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
+from hydra_node.hosting.member_api import MAX_SIMULATIONS, MemberApi, MemberBudget
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 
@@ -38,3 +43,21 @@ async def test_a_member_that_keeps_polling_closes_the_connections_of_a_burst(mon
         async with asyncio.timeout(10):
             while sum(not serving.done() for serving in caller.connections) > 1:
                 await asyncio.to_thread(member.attempt, "poll", [], 10)
+
+
+def test_many_wallets_cannot_run_many_simulations_at_once() -> None:
+    one_too_many = threading.Barrier(MAX_SIMULATIONS + 1, timeout=0.3)
+
+    def simulate(*_: object) -> None:
+        with pytest.raises(threading.BrokenBarrierError):
+            one_too_many.wait()
+
+    chain = MagicMock(estimate_gas=simulate)
+    chain.methods().__getitem__.return_value = simulate
+    call = SimulatedCall.decode({"to": "0x" + "11" * 20})
+
+    def ask_as_new_wallet(method: str) -> None:
+        MemberApi(chain, MagicMock(addresses={}), MagicMock(), MemberBudget()).methods()[method](call)
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(ask_as_new_wallet, 4 * ["eth_call", "eth_estimateGas"]))

@@ -83,6 +83,17 @@ def test_traceback_stays_in_one_json_line() -> None:
     assert json.loads(line)["trace"].endswith("ValueError: of 3")
 
 
+def test_a_flood_of_failures_does_not_fill_the_log_or_hide_another_failure() -> None:
+    stream = io.StringIO()
+    configure_fresh("warning", stream)
+    for number in range(100):  # as for HTTP requests with a host name that the library cannot decode
+        logging.getLogger("library").error("request %d", number, exc_info=UnicodeError(number))
+    assert len(stream.getvalue().splitlines()) == MAX_REFUSALS_PER_HOUR
+
+    logging.getLogger("library").error("another failure", exc_info=KeyError())
+    assert "another failure" in stream.getvalue()
+
+
 def test_a_flood_of_refusals_is_not_a_flood_of_warnings(caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(100):
         log_refusal(log, "refused a sample from %s", "eve")

@@ -166,19 +166,22 @@ class Payloads:
             return reveal.rejected(fault)
         cid = Cid.parse(reveal.cid)
         limit = payload_limit(self._policy.view, reveal.item_count)
+        valid = StoredSubmission(reveal.id, reveal.contributor, reveal.cid, reveal.item_count, standing=reveal.standing)
         try:
             packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
+            # A payer that never proves possession has its payload fetched again and again, for the whole campaign.
+            if reveal in self._answered:
+                return valid
             found = await self._inspect(reveal, packed)
         except TooLargeError:
             return reveal.rejected(TOO_LARGE)
         except (InvalidCidError, MalformedNodeError, MalformedSubmissionError):
             return reveal.rejected(MALFORMED)
-        if found.item_count != reveal.item_count:
-            return reveal.rejected(COUNT_DIFFERS)
-        if found.items_root != reveal.items_root:
-            return reveal.rejected(ROOT_DIFFERS)
+        has_same_count = found.item_count == reveal.item_count
+        if not has_same_count or found.items_root != reveal.items_root:
+            return reveal.rejected(ROOT_DIFFERS if has_same_count else COUNT_DIFFERS)
         self._answered[reveal] = frozenset(found.prompts)
-        return StoredSubmission(reveal.id, reveal.contributor, reveal.cid, reveal.item_count, standing=reveal.standing)
+        return valid
 
     def close(self) -> None:
         """Stop announcing invalid payloads."""

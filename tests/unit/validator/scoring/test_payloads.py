@@ -12,12 +12,13 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import numpy as np
 import pytest
 
 from hydra_node.datasets import items, merkle
-from hydra_node.ipfs.errors import MalformedNodeError, StorageError
+from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError, StorageError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
@@ -171,6 +172,23 @@ async def test_dead_cids_delay_an_honest_one_by_their_start_intervals(tmp_path: 
         reveals, found = [replace(revealed(GOOD), cid=str(cid)) for cid in cids], payloads(host, 15)
         await asyncio.wait_for(found.fetch(reveals), 90)
     assert found.held == {reveals[-1]}
+
+
+async def test_a_payload_that_its_payer_never_proves_to_have_gets_only_one_sandbox(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox = AsyncMock(side_effect=lambda _subject, call, *_: call())
+    monkeypatch.setattr(Workers, "run", sandbox)
+    async with Host.start(tmp_path) as host:
+        reveal = replace(revealed(GOOD), cid=str(await asyncio.to_thread(host.ipfs.add, PACKED)))
+        found = payloads(host)
+        with monkeypatch.context() as patch:
+            patch.setattr(host.exchange, "require_possession", AsyncMock(side_effect=ContentNotFoundError("no proof")))
+            for _ in range(3):
+                await found.fetch([reveal])
+        assert (found.held, found.withheld) == (set(), {reveal})
+        await found.fetch([reveal])
+    assert (found.held, sandbox.call_count) == ({reveal}, 1)
 
 
 async def test_invalid_payloads_cannot_deadlock_the_threads_of_a_node(tmp_path: Path) -> None:
