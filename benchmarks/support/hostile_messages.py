@@ -435,14 +435,13 @@ async def http_requests(request: bytes, meter: Meter, _folder: Path) -> None:
             pass
         return web.Response()
 
-    data = (
-        request * max(1, MEGABYTE // len(request)) + b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    )
+    count = max(1, MEGABYTE // len(request))
     async with Gateway([web.post("/", read)], admits=lambda _: True).running("127.0.0.1", 0) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=SOURCE)
-        async with meter.measure(len(data)):
-            writer.write(data)
-            assert (await reader.read()).count(b" 200 OK") == data.count(b"Host:")
+        async with meter.measure(count * len(request)):
+            for _ in range(count):  # one at a time, since a page ends a connection on which several wait
+                writer.write(request)
+                assert b" 200 OK" in await reader.readuntil(b"\r\n\r\n")
         writer.close()
 
 
