@@ -69,6 +69,7 @@ BENCHMARKS = (
         "the accuracy of default jobs against scikit-learn",
         datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.PHOTOS),
     ),
+    Benchmark("intervals", "how often printed intervals and verdicts are true", datasets=(data.SUPPORT_REQUESTS,)),
     Benchmark("batch_sizing", "simulated step time under each batch policy"),
     Benchmark("batch_processes", "job time and pay of real trainers under each batch policy"),
     Benchmark("scale", "simulated swarms, DHTs and gas for up to 10,000 machines"),

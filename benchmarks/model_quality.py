@@ -4,12 +4,14 @@
 
 Each file or folder is a case. For each seed, its distinct rows are shuffled, a test set is put aside, and N of the rest
 are the user's data. The planner makes a default job for home links from them, and equal trainers run it in this
-process, in exact arithmetic. The metric is the exported model's `accuracy` on the test set, or its `loss` for chats.
+process, in exact arithmetic. The metric is that of the task, on the test set: `accuracy`, `rmse`, `bits_per_byte` or
+`word_error`. DATA may be several files joined by a plus sign, which are one case.
 
-- `baseline` is gradient boosting for tables, and otherwise a tuned logistic regression on the frozen model's mean
-  embedding. It learns from all N rows, whereas a job holds some out.
+- `baseline` is the best free model, from `support.free_baselines`: gradient boosting for tables, and otherwise frozen
+  embeddings or character n-grams. It learns from all N rows. For a model that writes text, it is the untrained one.
 - `start` is the job's model before its first step.
-- `two` has two trainers.
+- `two` is what a job with two trainers exports: its best checkpoint, or its own free model.
+- `trained` is the best checkpoint of that job, even if the job exports its free model.
 - `crowd` has 16 volunteers, of whom as many train as the job has seats. Its plan equals that of `two`, so if both are
   asked for, only the crowd's run is made and counts for both. They would differ by clipping and rounding:
   `--separately` runs each.
@@ -25,6 +27,7 @@ import functools
 import itertools
 import math
 import tempfile
+import textwrap
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -45,35 +48,49 @@ from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
+from hydra_node.evaluation.comparison import measure
+from hydra_node.evaluation.curve import ValidationCurve, checkpoint_spacing
+from hydra_node.evaluation.holdout import Holdout
+from hydra_node.evaluation.results import Validation
+from hydra_node.evaluation.validation_text import describe_assessment, describe_examples
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.models.saving import save_model
-from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
-from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
+from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
-from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve, checkpoint_spacing
-from hydra_node.roles.sponsor.jobs.validation.scoring import CheckpointScorer
+from hydra_node.roles.sponsor.jobs.training_data import gather
 
 MODE = result.Mode.PAID
 VOLUNTEERS = 16
-TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
-PHOTO_MODEL = "facebook/dinov2-small"
-CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TEST_ROWS, CHAT_TEST_ROWS = 2000, 100
 EVALUATIONS = 10
 TIMED_STEPS = 6  # of one home alone; the first loads the kernels
-UNITS = {"accuracy": "share", "loss": "nats", "time": "s", "time to target": "s", "speedup": "x", "throughput": "x"}
+UNITS = {
+    "accuracy": "share",
+    "word_error": "share",
+    "bits_per_byte": "bits",
+    "time": "s",
+    "time to target": "s",
+    "speedup": "x",
+    "throughput": "x",
+}
 
 
 class Contender(StrEnum):
     BASELINE = "baseline"
     START = "start"
     TWO = "two"
+    TRAINED = "trained"
     CROWD = "crowd"
     CLOSED = "closed"
+
+
+DEFAULT_CONTENDERS = (Contender.BASELINE, Contender.START, Contender.TWO, Contender.CROWD)
 
 
 class Figure(NamedTuple):
@@ -105,33 +122,24 @@ class Trial:
     def figures(self) -> Iterator[Figure]:
         """Run the contenders that were asked for."""
         wanted = self.arguments.contenders
-        if Contender.BASELINE in wanted and any(each.kind == "category" for each in with_role(self.columns, "label")):
-            yield Figure(Contender.BASELINE, "accuracy", self._baseline())
+        if Contender.BASELINE in wanted:
+            yield Figure(Contender.BASELINE, *self._baseline())
         if Contender.START in wanted:
             yield Figure(Contender.START, *self._score(self._open_plan, parameters=None))
         shares_a_run = Contender.CROWD in wanted and not self.arguments.separately
-        if Contender.TWO in wanted and not shares_a_run:
-            yield Figure(Contender.TWO, *self._score(self._open_plan, self._run(self._open_plan, 2).parameters))
+        two = self._crowd_score if shares_a_run else None
+        if Contender.TWO in wanted:
+            two = two or self._score(self._open_plan, self._two.parameters)
+            yield Figure(Contender.TWO, *two)
+        if Contender.TRAINED in wanted:
+            run = self._crowd if shares_a_run else self._two
+            yield Figure(Contender.TRAINED, *self._score(self._open_plan, run.parameters, wants_trained=True))
         if Contender.CROWD in wanted:
-            score = self._score(self._open_plan, self._crowd.parameters)
-            if Contender.TWO in wanted and shares_a_run:
-                yield Figure(Contender.TWO, *score)
-            yield Figure(Contender.CROWD, *score)
+            yield Figure(Contender.CROWD, *self._crowd_score)
         if Contender.CLOSED in wanted or self.arguments.speedup:
             yield Figure(Contender.CLOSED, *self._score(self._closed.plan, self._closed.parameters))
         if self.arguments.speedup:
             yield from self._speedups()
-
-    @property
-    def _model(self) -> str:
-        kinds = {column.kind for column in with_role(self.columns, "input")}
-        if self.arguments.model:
-            return str(self.arguments.model)
-        if not with_role(self.columns, "label"):
-            return CHAT_MODEL
-        if "image" in kinds:
-            return PHOTO_MODEL
-        return TEXT_MODEL if "text" in kinds else "mlp"
 
     @functools.cached_property
     def _open_plan(self) -> JobPlan:
@@ -140,6 +148,14 @@ class Trial:
     @functools.cached_property
     def _crowd(self) -> Run:
         return self._run(self._open_plan, VOLUNTEERS)
+
+    @functools.cached_property
+    def _crowd_score(self) -> tuple[str, float]:
+        return self._score(self._open_plan, self._crowd.parameters)
+
+    @functools.cached_property
+    def _two(self) -> Run:
+        return self._run(self._open_plan, 2)
 
     @functools.cached_property
     def _closed(self) -> Run:
@@ -151,7 +167,7 @@ class Trial:
     def _plan(self, trainers: list[str]) -> JobPlan:
         data = _import(self.ipfs, self._store(self.train))  # anew, so that no statistic of a column knows the test set
         options = TrainingOptions(seed=self.seed, image_size=self.arguments.image_size)
-        request = JobRequest(model=self._model, data=str(data.cid), links="home", training=options)
+        request = JobRequest(model=self.arguments.model, data=str(data.cid), links="home", training=options)
         planned = plan(request, JobInputs({"data": str(data.cid)}, None, trainers), self.ipfs, _ignore)
         spec = planned.spec
         steps = f"{spec.steps} x {spec.inner_steps} steps of {spec.global_batch // spec.inner_steps}"
@@ -165,7 +181,7 @@ class Trial:
         model = build_model_within_memory(program)
         steps = lockstep_swarm.train(model, train, min(volunteers, spec.seats))
         milestones = {math.ceil(spec.steps * part / EVALUATIONS) for part in range(EVALUATIONS + 1)}
-        spacing = checkpoint_spacing(spec, len(validation), stops_early=False)
+        spacing = checkpoint_spacing(spec, len(validation), stops_early=True)
         scorer = CheckpointScorer.of(self.ipfs, model)
         checkpoints = ValidationCurve()
         costs, curve, exported = [], {}, model.vector()
@@ -180,26 +196,39 @@ class Trial:
                 if self.arguments.speedup:
                     curve[done] = evaluate_model(model, validation).accuracy
                 print(f"  step {done} of {spec.steps}", curve.get(done, ""), flush=True)
+            if checkpoints.has_plateaued and not self.arguments.speedup:  # as a default job stops
+                break
         return Run(planned, exported, costs, curve)
 
-    def _score(self, planned: JobPlan, parameters: Vector | None) -> tuple[str, float]:
-        """Return the name and the value of the test metric, at the initial weights if there are no `parameters`."""
+    def _score(self, planned: JobPlan, parameters: Vector | None, *, wants_trained: bool = False) -> tuple[str, float]:
+        """Return the name and the value of the test metric for a job's export, or else for its initial weights."""
         program = open_program(self.ipfs, planned.spec)
-        if parameters is None:
-            parameters = program.read_parameters()
-        checkpoint = self.ipfs.add(checkpoint_buffers(program, parameters, step=0))
-        trained = TrainedModel(None, planned.spec, checkpoint, is_own=True)
-        [outcome] = measure(self.ipfs, [trained], Holdout(self._store(self.test), (), ReadOptions()), _ignore)
+        validation = planned.validation
+        if parameters is None or wants_trained:
+            validation = Validation()  # without held-out rows, nothing is compared or chosen
+        checkpoint = self.ipfs.add(
+            checkpoint_buffers(program, program.read_parameters() if parameters is None else parameters, step=0)
+        )
+        holdout = Holdout(self._store(self.test), (), ReadOptions())
+        with open_candidates(self.ipfs, TrainedModel(None, planned.spec, checkpoint, validation=validation)) as found:
+            if found.assessment:
+                lines = [*describe_assessment(found.assessment), *describe_examples(found.assessment)]
+                print(textwrap.indent("\n".join(lines), "  "), flush=True)
+            [outcome] = measure(self.ipfs, found.contenders(with_alternative=False), holdout, _ignore)
         return outcome.metric.name.lower(), outcome.overall.score.value
 
-    def _baseline(self) -> float:
-        if self._model == "mlp":
-            return free_baselines.boosting_accuracy(self.columns, self.train, self.test)
+    def _baseline(self) -> tuple[str, float]:
+        labels = with_role(self.columns, "label")
+        if not labels:
+            return self._score(self._open_plan, parameters=None)
+        if not any(column.kind in ("text", "image") for column in with_role(self.columns, "input")):
+            metric = "rmse" if labels[0].kind == "number" else "accuracy"
+            return metric, free_baselines.table_score(self.columns, self.train, self.test)
         # The untrained job's export has the pretrained weights, and a processor with the job's image size.
         program = open_program(self.ipfs, self._open_plan.spec)
         with tempfile.TemporaryDirectory() as folder:
             save_model(program, program.read_parameters(), Path(folder), is_own=True)
-            return free_baselines.probe_accuracy(folder, self.columns, self.train, self.test)
+            return "accuracy", free_baselines.pretrained_accuracy(folder, self.columns, self.train, self.test)
 
     def _speedups(self) -> Iterator[Figure]:
         steps = self._open_plan.spec.steps
@@ -237,9 +266,13 @@ def split(data: sharded.DatasetReader, rows: int, test_rows: int | None, seed: i
     return shuffled[held_out : held_out + rows], shuffled[:held_out]
 
 
-def _import(ipfs: IpfsClient, source: str) -> sharded.DatasetReader:
-    options = ReadOptions(keep_unused=False, personal_data="keep")
-    return sharded.open_dataset(ipfs, importing.create(ipfs, source, options, license_name="none", report=_ignore))
+def _import(ipfs: IpfsClient, *sources: str, label: str = "") -> sharded.DatasetReader:
+    options = ReadOptions(label=label, keep_unused=False, keep_speakers=True, personal_data="keep")
+    if len(sources) == 1:  # `gather` would take a dataset as it is
+        cid = importing.create(ipfs, sources[0], options, license_name="none", report=_ignore)
+    else:
+        cid = gather(ipfs, {each: each for each in sources}, options, license_name="none", report=_ignore)
+    return sharded.open_dataset(ipfs, cid)
 
 
 def _ignore(_: object) -> None:
@@ -252,9 +285,10 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--rows", type=int, default=1000, help="rows to learn from; 0 for all but the test set")
     parser.add_argument("--test-rows", type=int, help=f"default: up to {TEST_ROWS}, or {CHAT_TEST_ROWS} chats")
     parser.add_argument("--seeds", type=int, default=1)
-    parser.add_argument("--model", help=f"default: mlp, {TEXT_MODEL}, {PHOTO_MODEL} or {CHAT_MODEL}")
+    parser.add_argument("--model", default=AUTO_MODEL, help="a job that names its model never exports a free one")
+    parser.add_argument("--label", default="", help="the column to predict, if it cannot be inferred")
     parser.add_argument("--image-size", type=int, help="for all contenders; half the side takes a quarter of the time")
-    parser.add_argument("--contenders", nargs="+", type=Contender, default=set(Contender) - {Contender.CLOSED})
+    parser.add_argument("--contenders", nargs="+", type=Contender, default=DEFAULT_CONTENDERS)
     parser.add_argument("--separately", action="store_true")
     parser.add_argument("--speedup", action="store_true")
     parser.add_argument("--json", type=Path)
@@ -264,7 +298,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     values = defaultdict(list)
     for path, seed in itertools.product(arguments.data, range(1, arguments.seeds + 1)):
         with tempfile.TemporaryDirectory() as folder, offline_ipfs(Path(folder)) as ipfs:
-            data = _import(ipfs, str(path))
+            data = _import(ipfs, *([str(path)] if path.exists() else str(path).split("+")), label=arguments.label)
             train, test = split(data, arguments.rows, arguments.test_rows, seed)
             print(f"{path.name}, seed {seed}: {len(train):,} rows, and {len(test):,} to test", flush=True)
             for contender, metric, value in Trial(ipfs, data.columns, train, test, seed, arguments).figures():

@@ -7,10 +7,13 @@ from typing import Any
 import numpy as np
 import torch
 import transformers
-from sklearn.ensemble import HistGradientBoostingClassifier
+from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
 from sklearn.exceptions import ConvergenceWarning
+from sklearn.feature_extraction.text import TfidfVectorizer
 from sklearn.linear_model import LogisticRegression
+from sklearn.metrics import accuracy_score, root_mean_squared_error
 from sklearn.model_selection import GridSearchCV, KFold
+from sklearn.svm import LinearSVC
 
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row, with_role
@@ -19,35 +22,53 @@ BATCH = 16
 MAX_CATEGORIES = 255  # scikit-learn's limit; a column with more is read as a number
 
 
-def boosting_accuracy(columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
-    """Return the test accuracy of `HistGradientBoostingClassifier` at its defaults."""
+def table_score(columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
+    """Return the test accuracy or the root mean squared error of `HistGradientBoosting` at its defaults."""
     parts, is_category = [], []
     for column in with_role(columns, "input"):
         values = np.array([row[column.name] for row in (*train, *test)], np.float64)  # a gap becomes NaN
         parts.append(values.reshape(len(values), -1))
         is_category += [column.kind == "category" and len(column.names) <= MAX_CATEGORIES] * parts[-1].shape[1]
-    model = HistGradientBoostingClassifier(categorical_features=is_category, random_state=0)
-    return _accuracy(model, np.hstack(parts), columns, train, test)
-
-
-def probe_accuracy(folder: str, columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
-    """Return the test accuracy of a tuned logistic regression on the mean embedding of the model in `folder`."""
-    embeddings = _embed(folder, with_role(columns, "input"), [*train, *test])
-    embeddings -= embeddings[: len(train)].mean(axis=0)
-    embeddings /= embeddings[: len(train)].std()
-    search = GridSearchCV(LogisticRegression(max_iter=300), {"C": [0.001, 0.01, 0.1, 1, 10]}, cv=KFold(3))
-    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
-        return _accuracy(search, embeddings, columns, train, test)
-
-
-def _accuracy(model: Any, features: Any, columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
+    known, unknown = np.split(np.hstack(parts), [len(train)])
     [label] = with_role(columns, "label")
-    model.fit(features[: len(train)], [row[label.name] for row in train])
-    return float(model.score(features[len(train) :], [row[label.name] for row in test]))
+    boosting = HistGradientBoostingRegressor if label.kind == "number" else HistGradientBoostingClassifier
+    model = boosting(categorical_features=is_category, random_state=0).fit(known, [row[label.name] for row in train])
+    metric = root_mean_squared_error if label.kind == "number" else accuracy_score
+    return float(metric([row[label.name] for row in test], model.predict(unknown)))
+
+
+def pretrained_accuracy(folder: str, columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
+    """Return the test accuracy of the free model for texts or photos that cross-validates best on `train`.
+
+    The candidates are a tuned logistic regression on the mean embedding of the model in `folder` and, for texts,
+    a tuned linear support vector machine on character n-grams.
+    """
+    inputs = with_role(columns, "input")
+    [label] = with_role(columns, "label")
+    rows = [*train, *test]
+    labels = np.array([row[label.name] for row in rows])
+    size = len(train)
+
+    embeddings = embed(folder, inputs, rows)
+    embeddings -= embeddings[:size].mean(axis=0)
+    embeddings /= embeddings[:size].std()
+    candidates = [(embeddings, LogisticRegression(max_iter=300), [0.001, 0.01, 0.1, 1, 10])]
+    if any(column.kind == "text" for column in inputs):
+        texts = [" ".join(row[each.name] or "" for each in inputs if each.kind == "text") for row in rows]
+        ngrams = TfidfVectorizer(analyzer="char_wb", ngram_range=(2, 5), sublinear_tf=True).fit(texts[:size])
+        candidates.append((ngrams.transform(texts), LinearSVC(random_state=0), [0.3, 1, 3]))
+
+    results = []
+    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
+        for features, model, penalties in candidates:
+            search = GridSearchCV(model, {"C": penalties}, cv=KFold(5)).fit(features[:size], labels[:size])
+            results.append((search.best_score_, search.score(features[size:], labels[size:])))
+    return float(max(results)[1])
 
 
 @torch.no_grad()
-def _embed(folder: str, inputs: Sequence[Column], rows: Sequence[Row]) -> Any:
+def embed(folder: str, inputs: Sequence[Column], rows: Sequence[Row]) -> Any:
+    """Return the mean embedding (rows, width) of texts or photos under the model in `folder`, or on the hub."""
     model = transformers.AutoModel.from_pretrained(folder, dtype=torch.float32)
     photos = [column.name for column in inputs if column.kind == "image"]
     texts = [column.name for column in inputs if column.kind == "text"]

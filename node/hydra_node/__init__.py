@@ -57,6 +57,9 @@ if TYPE_CHECKING:
     from hydra_node.dashboard.service import run_dashboard as run_dashboard
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
+    from hydra_node.evaluation.curve import CurvePoint as CurvePoint
+    from hydra_node.evaluation.curve import ValidationCurve as ValidationCurve
+    from hydra_node.evaluation.results import Outcome as Outcome
     from hydra_node.gateway.devices import GatewayDevices as GatewayDevices
     from hydra_node.gateway.pay.invitations import Invitation as Invitation
     from hydra_node.gateway.service import GatewayOptions as GatewayOptions
@@ -79,11 +82,8 @@ if TYPE_CHECKING:
     from hydra_node.roles.sponsor.campaigns.review.submissions import Review as Review
     from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem as ReviewedItem
     from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedSubmission as ReviewedSubmission
-    from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome as Outcome
     from hydra_node.roles.sponsor.jobs.request import JobRequest as JobRequest
     from hydra_node.roles.sponsor.jobs.request import PaymentOptions as PaymentOptions
-    from hydra_node.roles.sponsor.jobs.validation.curve import CurvePoint as CurvePoint
-    from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve as ValidationCurve
     from hydra_node.session.config import Config as Config
     from hydra_node.session.limits import Limits as Limits
     from hydra_node.session.operation import Operation as Operation

@@ -210,7 +210,7 @@ class Planning(Event, frozen=True, tag="note"):
 
 
 class Plan(Event, frozen=True, kw_only=True):
-    """What a training job would train, take and cost. `print` shows all of it.
+    """What a training job would train, take and cost. `print` shows the main points, and `appendix` has the rest.
 
     Without a network or a reward, the terms are None. For a local run, so are the times, traffic and disk of a swarm.
 
@@ -219,7 +219,8 @@ class Plan(Event, frozen=True, kw_only=True):
         first_gradient: The digest of the first gradient, which is the same on every machine.
         gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
         samples_per_s: The speed of one core of this machine, on which the times rest.
-        preview: The validation scores of the model at the `start` and of a scikit-learn `baseline`, if measured.
+        baseline: The best free model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
+        appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
         rate_wei: The pay for each certified sample.
         cost_wei: What the sponsor spends if the job completes, with all fees.
         stake_wei: What each trainer must stake.
@@ -235,7 +236,8 @@ class Plan(Event, frozen=True, kw_only=True):
     validation_samples: int
     micro_batch: int
     samples_per_s: float
-    preview: dict[str, Any] | None = None
+    baseline: dict[str, Any] | None = None
+    appendix: str = ""
     rate_wei: int | None = None
     cost_wei: int | None = None
     stake_wei: int | None = None
@@ -264,7 +266,9 @@ class Progress(Event, frozen=True):
 class ModelExported(Event, frozen=True, tag="model"):
     """The model after `step` optimizer steps was written to `file`.
 
-    `metrics` is as in `ModelMeasured`, or empty. Until the job `is_final`, an audit may still find a false step.
+    `metrics` is as `Job.measure` returns it, or empty. Until the job `is_final`, an audit may still find a false step.
+    `assessment` has the fields of an `Assessment` as JSON values, if the model was compared with a baseline. If it says
+    `exports_baseline`, the file holds the free model instead of the trained one.
     """
 
     cid: str
@@ -272,6 +276,7 @@ class ModelExported(Event, frozen=True, tag="model"):
     metrics: dict[str, dict[str, float]]
     step: int
     is_final: bool
+    assessment: dict[str, Any] | None = None
 
 
 class Validated(Event, frozen=True):

@@ -37,11 +37,11 @@ if TYPE_CHECKING:
     from hydra_node.compute.engine.workload import TrainingWorkload
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.devnet.network import Devnet
+    from hydra_node.evaluation.results import Outcome
     from hydra_node.roles.contributor.status import SubmissionStatus
     from hydra_node.roles.participant.diagnosis import Finding
     from hydra_node.roles.sponsor.campaigns.names import Source
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-    from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
     from hydra_node.roles.sponsor.jobs.request import JobRequest
 
 RoleName = Literal["trainer", "validator"]
@@ -287,18 +287,20 @@ class Client:
 
     def evaluate(
         self,
-        *jobs: Job | int,
+        *models: Job | int | str | Path,
         test: Source | None = None,
         group_by: Sequence[str] = (),
         columns: ReadOptions | None = None,
     ) -> list[Outcome]:
-        """Run finished jobs' models on a test set, on this machine, and return each one's results by class and group.
+        """Run models on the same test rows, on this machine, and return each one's results by class and group.
 
         The dashboard and later model cards show the latest results. This needs no password.
 
         Args:
-            *jobs: One job, or several to compare with the first on the same rows.
-            test: Labeled rows with the training data's columns. Default: the `test` of the last job that has one.
+            *models: Finished jobs or exported folders. Each further one is compared with the first by a paired test.
+                A single job is compared with its baseline.
+            test: Labeled rows with the training data's columns. Default: the `test` of the last job that has one,
+                or else the rows that the last job has held out.
             group_by: Columns of `test` by whose values the results are divided. Default: as in that job's request.
             columns: How to read `test`, if its columns have other names than in training.
 
@@ -308,12 +310,16 @@ class Client:
         """
         from hydra_node.client.jobs import Job
         from hydra_node.datasets.readers import ReadOptions
-        from hydra_node.roles.sponsor.jobs import evaluation
+        from hydra_node.roles.sponsor.jobs import evaluating
 
-        for each in jobs:
-            require_type("a job", each, Job | int)
-        numbers = [each.number if isinstance(each, Job) else int(each) for each in jobs]
-        return evaluation.evaluate(self.session, numbers, test, group_by, columns or ReadOptions())
+        named: list[int | Path] = []
+        for each in models:
+            require_type("a model", each, Job | int | str | Path)
+            if isinstance(each, str | Path):
+                named.append(Path(each).expanduser())
+            else:
+                named.append(each.number if isinstance(each, Job) else int(each))
+        return evaluating.evaluate(self.session, named, test, group_by, columns or ReadOptions())
 
     def jobs(self) -> list[Summary]:
         """List the chain's training jobs, oldest first."""

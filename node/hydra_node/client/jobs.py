@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hydra_node.client.escrow import Escrowed
+from hydra_node.evaluation.curve import Metrics, ValidationCurve
 from hydra_node.events import Listener, ModelExported
 from hydra_node.roles.participant.job_status import JobStatus, job_status
-from hydra_node.roles.sponsor.jobs import evaluation
-from hydra_node.roles.sponsor.jobs.validation.curve import Metrics, ValidationCurve
+from hydra_node.roles.sponsor.jobs import evaluating
 from hydra_node.system import extras
 from hydra_node.system.spelling import api_class
 
@@ -29,12 +29,13 @@ class Job(Escrowed["Job"]):
     def export(self, out: str | Path, *, step: int | None = None) -> ModelExported:
         """Save the best checkpoint by validation, with a model card that shows how to load it.
 
+        If the request named no model and training has not matched the free baseline, the export holds that instead.
         This works as soon as a checkpoint is kept, and the card says if the job is not final yet. Only the machine
         that has created the job keeps checkpoints. Any other gets the last one, which validators keep for 30 days.
 
         Args:
             out: A folder to create, or a .safetensors file for the weights alone.
-            step: The optimizer steps of another kept checkpoint. See `curve`.
+            step: The optimizer steps of a kept checkpoint, which is exported whatever the baseline scores. See `curve`.
 
         Raises:
             NoModelError: The job has no checkpoint, or none yet.
@@ -45,7 +46,7 @@ class Job(Escrowed["Job"]):
 
     def curve(self) -> ValidationCurve:
         """Return the validation results that this machine has so far, beside the baseline. This computes nothing."""
-        from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+        from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 
         return RunFolder.of_job(self._session.config.home, self._session.reader, self.number).curve()
 
@@ -59,7 +60,7 @@ class Job(Escrowed["Job"]):
             NoModelError: The job has no checkpoint, or none yet.
             InvalidOptionError: The job held out no samples.
         """
-        return evaluation.measure_job(self._session, self.number)
+        return evaluating.measure_job(self._session, self.number)
 
     def load_into(self, model: nn.Module) -> None:
         """Copy the trained parameters into a module like the one in the request. Its frozen ones stay as they are.

@@ -273,7 +273,7 @@ class Duties:
 
     async def _track(self, job: int) -> None:
         """Keep and measure a sponsored job's checkpoints until it ends."""
-        from hydra_node.roles.sponsor.jobs.validation.tracking import CurveTracker  # imports the kernels
+        from hydra_node.roles.sponsor.jobs.checkpoints.tracking import CurveTracker  # imports the kernels
 
         try:
             tracker = await asyncio.to_thread(CurveTracker.of, self._client, self._host, self._config.home, job)

@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.curve import Metrics
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs.evaluate import records, wording
-from hydra_node.roles.sponsor.jobs.validation.curve import Metrics
 from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import release_freed_memory
 
@@ -99,13 +98,14 @@ class Exporter:
             export,  # imports torch, which would block the event loop for seconds
             trained_model,
         )
+        from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 
         trained = asyncio.run(trained_model.find_model(self._client, self._ipfs, self._home, job))
         filesystem.discard(self._folder)
         files = self._folder / f"hydra-job-{job}"
         self._folder.mkdir(parents=True)
-        outcome = records.load_outcome(self._home, str(trained.checkpoint))
-        export.write_folder(self._ipfs, trained, files, wording.for_card(outcome))
+        with open_candidates(self._ipfs, trained, self._home) as candidates:
+            export.write_folder(candidates, files, export.load_outcome(self._home, candidates))
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):
                 archive.write(path, path.relative_to(self._folder))

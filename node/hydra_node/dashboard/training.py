@@ -16,6 +16,9 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model, job_title, parse_published
 from hydra_node.dashboard.view import ChainView
+from hydra_node.evaluation import outcome_text, validation_text
+from hydra_node.evaluation.curve import Criterion, ValidationCurve
+from hydra_node.evaluation.results import MIN_ROWS, Outcome
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -26,9 +29,6 @@ from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.settlements import SettlementDocument
-from hydra_node.roles.sponsor.jobs.evaluate import wording
-from hydra_node.roles.sponsor.jobs.evaluate.results import MIN_ROWS, Outcome
-from hydra_node.roles.sponsor.jobs.validation.curve import Criterion, ValidationCurve
 from hydra_node.web.cache import Loaded
 
 MAX_TRAINERS = 200
@@ -84,6 +84,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
         },
         "model": final.model[:128],
         "validation": _validation(curve),
+        "assessment": _assessment(view, curve),
         "outcome": describe_outcome(best_outcome or view.outcome_of(final.model)),
         "holds_out_data": spec and spec.validation_split > 0,
     }
@@ -189,23 +190,35 @@ def _curves(
 def _validation(curve: ValidationCurve) -> dict[str, Any] | None:
     """Return the figure by which a job is judged, at its best checkpoint, and the baseline in the same metric."""
     best = curve.best
-    if best is None or best.loss is None:
+    scored = curve.score_at(best) if best else None
+    if best is None or scored is None:
         return None
-    measured = curve.metrics_at(best)
-    metric = "loss"
-    if "rmse" in measured:
-        metric = "rmse"
-    elif "accuracy" in measured and curve.criterion is not Criterion.LOSS:
-        metric = "accuracy"
-    baseline = curve.baseline if metric != "loss" else None
+    metric, score = scored
+    baseline = curve.baseline
     return {
-        "metric": metric,
-        "value": measured[metric],
+        "metric": metric.name.lower(),
+        "value": score.value,
+        "low": score.low,
+        "high": score.high,
         "step": best.step,
         "is_latest": curve.criterion is Criterion.LATEST,
         "samples": curve.samples,
-        "baseline": baseline and {"value": baseline.baseline, "method": baseline.method},
+        "baseline": baseline and {"value": baseline.held_out.value, "method": baseline.method},
     }
+
+
+def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | None:
+    """Return the report on a job's best checkpoint or, until that is compared with it, the job's baseline."""
+    assessment = view.assessment_of(curve.best.checkpoint) if curve.best else None
+    if assessment:
+        conclusion, *scores = validation_text.describe_assessment(assessment)
+        examples = msgspec.to_builtins(assessment.examples)
+        return {"conclusion": conclusion, "has_failed": assessment.has_failed, "scores": scores, "examples": examples}
+    if curve.baseline is None:
+        return None
+    scores = [f"free model: {validation_text.describe_baseline(curve.baseline)}, cross-validated"]
+    conclusion = "the trained model is compared with the free one when it is exported"
+    return {"conclusion": conclusion, "has_failed": False, "scores": scores, "examples": []}
 
 
 def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:
@@ -242,7 +255,7 @@ def describe_outcome(outcome: Outcome | None) -> dict[str, Any] | None:
     if outcome is None:
         return None
     fields = msgspec.structs.asdict(outcome) | {
-        "sections": [section._asdict() for section in wording.sections(outcome)],
+        "sections": [section._asdict() for section in outcome_text.sections(outcome)],
         "min_rows": MIN_ROWS,
         "verdicts": dict(Counter(str(each.change.verdict) for each in outcome.slices if each.change)),
     }

@@ -10,11 +10,11 @@ from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.events.store import EventStore
+from hydra_node.evaluation.curve import ValidationCurve
+from hydra_node.evaluation.results import Assessment, Outcome
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs.evaluate import records
-from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
-from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve
-from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+from hydra_node.roles.sponsor.jobs import records
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.web.cache import DocumentCache, Loaded
 
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
@@ -25,7 +25,7 @@ class ChainView:
     """The chain at the time `now`. `load` is a `DocumentCache.load`, and `wallets` names the local addresses.
 
     `curve_of` returns what this machine has measured of a job, by its number. `outcome_of` returns a checkpoint's
-    results on a test set, by its CID.
+    results on a test set, by its CID, and `assessment_of` the checkpoint's comparison with its baseline.
     """
 
     chain_id: int
@@ -38,6 +38,7 @@ class ChainView:
     wallets: Mapping[str, str]
     curve_of: Callable[[int], ValidationCurve]
     outcome_of: Callable[[str], Outcome | None]
+    assessment_of: Callable[[str], Assessment | None]
 
     def name(self, account: str) -> str:
         """Return an account's local wallet name, or its abbreviated address."""
@@ -77,5 +78,6 @@ class Watcher:
             load=self._listed.load if overview else self._viewed.load,
             curve_of=lambda number: self._folder_of(number).curve(),
             outcome_of=partial(records.load_outcome, self._home),
+            assessment_of=partial(records.load_assessment, self._home),
             wallets=self._wallets(),
         )

@@ -27,6 +27,7 @@ MAX_SAMPLES = MAX_SECONDS * SAMPLE_RATE
 FULL_SCALE = 32_768
 """Dividing a clip by this gives a waveform between -1 and 1."""
 SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac")
+_SPEAKER_COLUMNS = ("speaker", "speaker_id", "client_id")
 VOICE_WARNING = (
     "a voice identifies its speaker, even without a name, and can be imitated from recordings; "
     "publish only speakers who agree to that"
@@ -88,6 +89,11 @@ def from_waveform(waveform: NDArray[np.floating], rate: int) -> Clip:
     frame = av.AudioFrame.from_ndarray(waveform.astype(np.float32)[None], format="flt", layout="mono")
     frame.sample_rate = rate
     return _to_clip([frame])
+
+
+def speaker_columns(names: Iterable[str]) -> list[str]:
+    """Return those of a source's column `names` that say who speaks, such as Common Voice's `client_id`."""
+    return [name for name in names if name.lower() in _SPEAKER_COLUMNS]
 
 
 def from_bytes(data: bytes) -> Clip:

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import cached_property, lru_cache
-from itertools import accumulate, islice
+from itertools import accumulate, islice, repeat
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -45,6 +45,7 @@ MAX_NEW_CATEGORIES = 256
 """How many of the names that contributors add to a column get a one-hot feature."""
 _COLUMN_BYTES = 2048
 """Wide tables get larger shards, so that per-column overhead does not dominate."""
+_READ_ROWS = 32
 _CACHED_PARTITIONS = 1024
 _FORMAT = "hydra-parquet-1"
 _SHARD_NAME = re.compile(r"([0-9]{8})\.parquet")
@@ -101,11 +102,20 @@ class DatasetReader(ABC):
         used = [column for column in self.columns if column.role != "unused"]
         return tuple(msgspec.structs.replace(column, names=column.names[: limits.get(column.name)]) for column in used)
 
+    def contributors(self) -> Iterator[str]:
+        """Yield the address that gave each row, or "" where that is unknown, and then "" without end."""
+        return repeat("")
+
     def __len__(self) -> int:
         return self._starts[-1]
 
     def __iter__(self) -> Iterator[Row]:
         return self._read(range(len(self)))
+
+    def read(self, indices: Sequence[int] | NDArray[np.integer]) -> Iterator[Row]:
+        """Yield the rows at any number of `indices`, in the order given, a few at a time. Raises like `take`."""
+        for start in range(0, len(indices), _READ_ROWS):
+            yield from self.take(indices[start : start + _READ_ROWS])
 
     def take(self, indices: Sequence[int] | NDArray[np.integer], max_row_bytes: int = MAX_TAKE_BYTES) -> list[Row]:
         """Return the rows at `indices`, in the order given.
@@ -310,6 +320,11 @@ class CampaignDataset(DatasetReader):
                 if not isinstance(values[name], float):
                     seen[name][values[name]] += 1
         return tuple(_completed(column, seen[column.name]) for column in self.declared_columns)
+
+    def contributors(self) -> Iterator[str]:
+        for entry in self.manifest.entries:
+            yield from repeat(entry.contributor, len(entry.accepted))
+        yield from repeat("")
 
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
         for values in self._cells(ascending):

@@ -4,10 +4,9 @@ The networks for images are defined here, and the one for tables is in `tables`.
 ONNX operators.
 """
 
+import dataclasses
 import math
-import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -17,6 +16,7 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import split_order
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
@@ -26,7 +26,7 @@ from hydra_node.datasets.features import feature_shape, lacks_gaps, one_hot_rang
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import continuing
-from hydra_node.models.balancing import GroupOf, find_groups
+from hydra_node.models.balancing import find_groups
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
 from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, ExportedNetwork, count_outputs
 from hydra_node.models.hyperparameters import (
@@ -34,22 +34,20 @@ from hydra_node.models.hyperparameters import (
     Defaults,
     mlp_defaults,
     schedule,
+    scored_rows,
     table_defaults,
-    validation_size,
 )
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
-from hydra_node.models.preview import Preview, score_preview
 from hydra_node.models.recipe import NetworkRecipe, SmallModel
-from hydra_node.models.splitting import EncodedRow, fingerprint, split_rows
+from hydra_node.models.sample_order import open_spool
+from hydra_node.models.splitting import describe_split, split_dataset
 from hydra_node.models.tables.network import TableNetwork, build_table_network, table_loss
 
 _READ_VALUES = 1 << 20
 _OUTPUT_SCALE = 0.1
-# Limits on the rows that planning fits a baseline to, and on those that it scores.
+# Limits on the rows to which a table's encoding is fitted.
 _MAX_SAMPLED_ROWS = 20_000
 _MAX_SAMPLED_VALUES = 4_000_000
-_MAX_SAMPLED_IMAGES = 1000
-_SCORED_AT_ONCE = 32
 
 
 class _Examples(NamedTuple):
@@ -57,13 +55,6 @@ class _Examples(NamedTuple):
 
     features: NDArray[np.float32]
     labels: NDArray[Any]
-
-
-class _Baseline(NamedTuple):
-    """A fitted scikit-learn model: its `method` in a few words, and its function from features to labels."""
-
-    method: str
-    predict: Callable[[NDArray[np.float32]], NDArray[Any]]
 
 
 def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
@@ -139,25 +130,28 @@ def draft(
     group_of = find_groups(data, options.balance_by)
     columns = [Column("input", "array", shape=shape, dtype="float32"), label]
     defaults = table_defaults(len(data)) if is_table else _image_defaults(network, shape)
-    wanted = partial(validation_size, options, defaults)
-    with split_rows(_encode_rows(data, shape, group_of), wanted, options, note) as split:
-        dataset = sharded.write(ipfs, columns, split.samples, license_name=data.license_name)
+    split = split_dataset(data, options.validation_split)
+    scored = split.validation[: scored_rows(options, defaults)]
+    for line in describe_split(split, len(scored)):
+        note(line)
+    with open_spool() as spool:
+        for index, sample in _encode_rows(data, np.union1d(split.training, scored), shape):
+            spool.add(index, [sample], group_of(index))
+        ordered = spool.arrange(scored, options, note)
+        dataset = sharded.write(ipfs, columns, ordered.samples, license_name=data.license_name)
 
-    limit = min(_MAX_SAMPLED_ROWS if is_table else _MAX_SAMPLED_IMAGES, 1 + _MAX_SAMPLED_VALUES // math.prod(shape))
-    train, validation = _sample_splits(sharded.open_dataset(ipfs, dataset), split.held_out, options.seed, limit)
     module: nn.Module
     with seeded(options.seed):
         if is_table:
+            train = _sample_training(sharded.open_dataset(ipfs, dataset), ordered.held_out, options.seed)
             one_hot = one_hot_ranges(data.used_columns())
-            module, trees = build_table_network(*train, one_hot, outputs=outputs, rows=len(data) - split.held_out)
+            module, trees = build_table_network(*train, one_hot, outputs=outputs, rows=len(split.training))
             recipe = NetworkRecipe(network, data.used_columns(), module.layout)
-            baseline = _Baseline(trees.describe(), trees.predict) if trees else None
             if trees and not (options.lr or options.steps or options.epochs):
                 defaults = table_defaults(len(data), trees.estimate_signal(*train))
         else:
             module = build(network, shape, outputs)
             recipe = NetworkRecipe(network, data.used_columns())
-            baseline = _fit_to_pixels(train) if split.held_out else None
     description = network.value
     if start:
         module, recipe = _continue_from(start, module, data, note)
@@ -167,10 +161,12 @@ def draft(
         loss=table_loss if is_table else network_loss,
         dataset=dataset,
         feeds=[Feed(name="input", dtype="float32", shape=shape), label_feed],
-        schedule=schedule(options, defaults, len(data), split.held_out, count_trainable(module), repeats=split.repeats),
+        schedule=schedule(
+            options, defaults, len(ordered.rows), ordered.held_out, count_trainable(module), repeats=ordered.repeats
+        ),
         provenance={"description": description, "dataset": str(data.cid), "data_terms": data.lineage.terms},
         recipe=recipe,
-        preview=_preview(module, baseline, len(train.labels), validation),
+        split=dataclasses.replace(split, validation=scored),
     )
 
 
@@ -206,12 +202,13 @@ def _image_defaults(network: SmallModel, shape: tuple[int, ...]) -> Defaults:
     return mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
 
 
-def _encode_rows(data: sharded.DatasetReader, shape: tuple[int, ...], group_of: GroupOf) -> Iterator[EncodedRow]:
+def _encode_rows(data: sharded.DatasetReader, chosen: Indices, shape: tuple[int, ...]) -> Iterator[tuple[int, Row]]:
+    """Yield the index and the sample of each `chosen` row, whose features have the given `shape`."""
     inputs = with_role(data.used_columns(), "input")
     label_name = with_role(data.columns, "label")[0].name
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
-    for start in range(0, len(data), step):
-        indices = range(start, min(start + step, len(data)))
+    for start in range(0, len(chosen), step):
+        indices = chosen[start : start + step].tolist()
         rows = data.take(indices)
         with np.errstate(over="ignore", invalid="ignore"):
             features, _ = to_features(inputs, rows)
@@ -223,41 +220,16 @@ def _encode_rows(data: sharded.DatasetReader, shape: tuple[int, ...], group_of: 
                 raise InvalidRequestError(
                     f"row {index + 1:,}: a feature is NaN or infinite", remedy="correct or remove the row"
                 )
-            yield EncodedRow([{"input": values, "label": label}], [fingerprint(values)], group_of(index))
+            yield index, {"input": values, "label": label}
 
 
-def _sample_splits(stored: sharded.DatasetReader, held_out: int, seed: int, limit: int) -> Iterator[_Examples]:
-    """Yield at most `limit` random samples of a job's training split, and then of its validation split."""
-    positions = split_order(seed, len(stored)).indices(0, len(stored))
-    for part in (positions[held_out:], positions[:held_out]):
-        # The first ones would not do, because --balance-by moves the smallest groups there.
-        rows = stored.take(np.sort(np.random.default_rng(seed).permutation(part)[:limit]))
-        yield _Examples(np.array([row["input"] for row in rows]), np.array([row["label"] for row in rows]))
-
-
-def _fit_to_pixels(train: _Examples) -> _Baseline | None:
-    """Fit a logistic regression to images, unless they are all of one class."""
-    from sklearn.linear_model import LogisticRegression  # evaluating an export should not wait for this
-
-    if len(np.unique(train.labels)) < 2:
-        return None
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", UserWarning)  # stopping before convergence is what bounds the cost
-        fitted = LogisticRegression(max_iter=50).fit(train.features.reshape(len(train.labels), -1), train.labels)
-    return _Baseline("logistic regression", lambda images: fitted.predict(images.reshape(len(images), -1)))
-
-
-def _preview(module: nn.Module, baseline: _Baseline | None, fitted: int, validation: _Examples) -> Preview | None:
-    """Score an untrained module, and a baseline that has seen `fitted` samples."""
-    features, labels = validation
-    if baseline is None or len(labels) < 2:
-        return None
-    with torch.no_grad():
-        module.eval()  # in training mode, a table's network adds noise to its inputs
-        parts = torch.split(torch.from_numpy(features), _SCORED_AT_ONCE)
-        outputs = torch.cat([module(part) for part in parts]).numpy()
-        module.train()
-    return score_preview(labels, outputs, baseline.predict(features), baseline.method, fitted)
+def _sample_training(stored: sharded.DatasetReader, held_out: int, seed: int) -> _Examples:
+    """Return as many random samples of a table's training split as its encoding is fitted on."""
+    positions = split_order(seed, len(stored)).indices(0, len(stored))[held_out:]
+    limit = min(_MAX_SAMPLED_ROWS, 1 + _MAX_SAMPLED_VALUES // math.prod(stored.columns[0].shape))
+    # The first ones would not do, because --balance-by moves the smallest groups there.
+    rows = stored.take(np.sort(np.random.default_rng(seed).permutation(positions)[:limit]))
+    return _Examples(np.array([row["input"] for row in rows]), np.array([row["label"] for row in rows]))
 
 
 def to_module(network: ExportedNetwork) -> nn.Module:
@@ -271,15 +243,20 @@ def to_module(network: ExportedNetwork) -> nn.Module:
     return module.eval()
 
 
-def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) -> list[str] | list[float]:
-    """Return the class name or the number for each of `rows`, whose values have the types of the recipe's columns."""
+def features_of(recipe: NetworkRecipe, rows: Sequence[Row]) -> NDArray[np.float32]:
+    """Return a network's input (rows, ...) for `rows`, whose values have the types of the recipe's columns."""
     inputs = with_role(recipe.columns, "input")
     means = {column.name: column.mean for column in inputs if lacks_gaps(column)}
     filled = [row | {name: mean for name, mean in means.items() if row[name] is None} for row in rows]
     features, _ = to_features(inputs, filled)
+    return features
+
+
+def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) -> list[str] | list[float]:
+    """Return the class name or the number that a network in eval mode predicts for each of `rows`."""
     with torch.no_grad():
         forward = module.unscaled_outputs if isinstance(module, TableNetwork) else module
-        outputs = forward(torch.from_numpy(features))
+        outputs = forward(torch.from_numpy(features_of(recipe, rows)))
     if not recipe.output_scaling:
         names = class_names(recipe.columns)
         return [names[index] for index in outputs.argmax(dim=1)]

@@ -25,7 +25,9 @@ from hydra_node.models.options import Note, TrainingOptions
 from hydra_node.models.recipe import RECIPE_FILE, SmallModel
 
 
-def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note) -> Draft:
+def draft_model(
+    ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note, *, is_default: bool = False
+) -> Draft:
     """Build the model, infer its task and hyperparameters, and store the preprocessed data.
 
     Args:
@@ -34,6 +36,7 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
         dataset: CID of the data.
         options: The sponsor's choices.
         note: Receives progress, decisions and changes to the data.
+        is_default: Whether Hydra has chosen the model, so that the job may export a free model in its place.
 
     Raises:
         InvalidRequestError: The model, the data and the options do not fit together.
@@ -54,7 +57,7 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
         return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 
-    return finetuning.draft(ipfs, model, data, options, note)
+    return finetuning.draft(ipfs, model, data, options, note, is_default=is_default)
 
 
 def compile_draft(

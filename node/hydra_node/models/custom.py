@@ -3,7 +3,6 @@
 import copy
 import logging
 from collections.abc import Iterator, Mapping
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -19,11 +18,12 @@ from hydra_node.datasets.columns import Row
 from hydra_node.datasets.lineage import DataTerms
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
-from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule, validation_size
+from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule
 from hydra_node.models.input_fields import find_input_fields
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.models.recipe import ModuleRecipe
-from hydra_node.models.splitting import EncodedRow, fingerprint, split_rows
+from hydra_node.models.sample_order import open_spool
+from hydra_node.models.splitting import array_key, split_by_keys
 
 Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
 """Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""
@@ -70,28 +70,35 @@ def draft(
         return loss(model, tuple(tensors.values()) if is_tuple else tensors)
 
     samples = _checked_samples(module, stored_loss, feeds, (_read_sample(data, index) for index in range(count)))
-    wanted = partial(validation_size, options, FROM_SCRATCH)
-    with split_rows(_with_fingerprints(module, stored_loss, feeds, samples), wanted, options, note) as split:
-        dataset, lengths = store_samples(ipfs, feeds, split.samples, license_name)
+    with open_spool() as spool:
+        keys = np.zeros(count, np.uint64)
+        for index, (sample, key) in enumerate(_with_keys(module, stored_loss, feeds, samples)):
+            spool.add(index, [sample])
+            keys[index] = key
+        split = split_by_keys(keys, options.validation_split)
+        ordered = spool.arrange(split.validation, options, note)
+        dataset, lengths = store_samples(ipfs, feeds, ordered.samples, license_name)
     return Draft(
         module=module,
         loss=stored_loss,
         dataset=dataset,
         feeds=feeds,
-        schedule=schedule(options, FROM_SCRATCH, count, split.held_out, max(1, count_trainable(module))),
+        schedule=schedule(options, FROM_SCRATCH, count, ordered.held_out, max(1, count_trainable(module))),
         provenance={"description": type(module).__name__, "data_terms": [DataTerms(license_name)]},
         recipe=ModuleRecipe(tuple(module.state_dict())),
         lengths=lengths,
+        split=split,
     )
 
 
-def _with_fingerprints(module: nn.Module, loss: Loss, feeds: list[Feed], rows: Iterator[Row]) -> Iterator[EncodedRow]:
+def _with_keys(module: nn.Module, loss: Loss, feeds: list[Feed], rows: Iterator[Row]) -> Iterator[tuple[Row, int]]:
+    """Yield each sample with the key that decides its split, which depends only on the fields that the module reads."""
     inputs: list[str] = []
     for row in rows:
         if not inputs:
             length = max((len(row[feed.name]) for feed in feeds if feed.is_sequence), default=0)
             inputs = find_input_fields(module, loss, _two_copies(feeds, row, length))
-        yield EncodedRow([row], [fingerprint(*(row[name] for name in inputs))])
+        yield row, array_key(*(row[name] for name in inputs))
 
 
 def _checked_samples(module: nn.Module, loss: Loss, feeds: list[Feed], samples: Iterator[Sample]) -> Iterator[Row]:

@@ -9,13 +9,15 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 from torch import Tensor, nn
 from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
 from hydra_node.datasets import sharded
@@ -24,11 +26,25 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import ANOTHER_MODEL
-from hydra_node.models.preview import Preview
 from hydra_node.models.recipe import Recipe, TransformersRecipe
+from hydra_node.models.splitting import Split
 
 IGNORE_INDEX = -100
 """The label of a token that does not count toward the loss."""
+
+
+class FrozenEmbeddings(NamedTuple):
+    """A pretrained model's mean last hidden state for some rows, on which a free classifier can be fitted.
+
+    Attributes:
+        rows: The indices of the rows in the sponsor's dataset, of shape (N,).
+        values: The embeddings, of shape (N, width).
+        inverse_penalty: The `C` of the logistic regression that cross-validation on the training rows has preferred.
+    """
+
+    rows: Indices
+    values: NDArray[np.floating]
+    inverse_penalty: float
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,7 +66,8 @@ class Draft:
         files: Further files that export needs, such as a config and a tokenizer, by name.
         max_lr: How far local steps may raise the learning rate; 0 if it must stay as scheduled.
         sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
-        preview: The scores of the initial model and of a baseline, if the task has one and samples are held out.
+        split: Which of the sponsor's rows are held out. Its `validation` has only the rows that the job scores.
+        embeddings: What a pretrained classifier computes for some of the sponsor's rows before it is trained.
     """
 
     module: nn.Module
@@ -66,7 +83,8 @@ class Draft:
     files: Mapping[str, bytes] = field(default_factory=dict)
     max_lr: float = 0.0
     sample: str = ""
-    preview: Preview | None = None
+    split: Split | None = None
+    embeddings: FrozenEmbeddings | None = None
 
 
 @contextlib.contextmanager

@@ -98,13 +98,9 @@ def table_defaults(rows: int, signal: float = 1.0) -> Defaults:
     return replace(FROM_SCRATCH, epochs=epochs, batch=batch, lr=lr, sample_grad_norm=1.0)
 
 
-def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
-    """Return how many of `rows` to hold out: at least one, unless that is all or the sponsor asks for none."""
-    if rows < 2 or options.validation_split == 0:
-        return 0
-    if options.validation_split is None:
-        return max(1, min(rows // 10, defaults.max_validation))
-    return max(1, int(rows * options.validation_split))
+def scored_rows(options: TrainingOptions, defaults: Defaults) -> int | None:
+    """Return the most held-out rows on which a job is scored, or None if the sponsor has chosen their share."""
+    return defaults.max_validation if options.validation_split is None else None
 
 
 def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:

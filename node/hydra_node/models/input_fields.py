@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.tracing import Loss
-from hydra_node.models.splitting import fingerprint
+from hydra_node.models.splitting import array_key
 
 
 def find_input_fields(module: nn.Module, loss: Loss, batch: Mapping[str, Tensor]) -> list[str]:
@@ -24,12 +24,12 @@ def find_input_fields(module: nn.Module, loss: Loss, batch: Mapping[str, Tensor]
 
 
 def _layer_inputs(module: nn.Module, loss: Loss, batch: Mapping[str, Tensor]) -> list[int]:
-    """Compute the loss, and return the fingerprints of the tensors that layers with weights receive."""
+    """Compute the loss, and return the array_keys of the tensors that layers with weights receive."""
     seen: list[int] = []
 
     def record(_layer: nn.Module, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
         tensors = [each for each in (*arguments, *keywords.values()) if isinstance(each, Tensor)]
-        seen.extend(fingerprint(each.double().numpy(force=True)) for each in tensors)
+        seen.extend(array_key(each.double().numpy(force=True)) for each in tensors)
 
     with contextlib.ExitStack() as hooks, torch.no_grad(), torch.random.fork_rng(devices=[]), preserved(module):
         module.eval()

@@ -60,13 +60,13 @@ class TrainingOptions(Options):
     image_size: Annotated[int | None, Meta(ge=8, le=4096)] = None
     """Side of an image, in pixels."""
     validation_split: Annotated[float | None, Meta(ge=0, le=0.9)] = None
-    """Fraction of the data to hold out. Default: a tenth, up to a limit."""
+    """Fraction of the data to hold out. Default: a tenth. The content of a row decides whether it is held out."""
     balance_by: Sequence[str] = ()
     """Columns whose groups count equally in training. The model need not read them, but a paid job publishes them."""
     min_trainers: Annotated[int, Meta(ge=1, le=64)] = DEFAULT_TRAINERS
     """Number of trainers that the job needs to start."""
     seed: Annotated[int, Meta(ge=0, le=2**32)] = 1
-    """Random seed for shuffling, dropout and the validation split."""
+    """Random seed for shuffling and dropout."""
     browsers: bool = False
     """Plan for the phones behind a gateway, which need larger steps and less memory."""
 

@@ -1,216 +1,219 @@
-"""Choose a job's validation samples so that the model has seen none of their inputs.
+"""Decide which rows a job holds out for validation.
 
-A spec holds out the samples at certain positions, which follow from its seed. The sponsor groups the rows that share an
-input, and moves whole groups to those positions, so trainers and validators need to know nothing about groups.
-In the same way, it moves the samples that `--balance-by` repeats to the start of the training split.
+A random split changes whenever a row is added. A later job would then train on rows that scored an earlier one, and
+their scores could not be compared. So each row gets a key, which is a hash of its input, and a row is held out if its
+key lies in the lowest tenth of all possible keys. Neither the other rows, the model nor the seed play a part, and
+rows with the same input always land on the same side.
+
+A speech recognizer must work for new voices and new sentences. `_split_speech` therefore applies the same rule to
+speakers and to transcripts, instead of to recordings.
 """
 
 import hashlib
-import io
-import tempfile
-from array import array
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import IO, NamedTuple
+import unicodedata
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any
 
-import msgspec
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from hydra_node.compute.data.sampler import Indices
-from hydra_node.compute.data.samples import split_order
-from hydra_node.datasets.columns import Row
-from hydra_node.models import balancing
-from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.datasets import sharded
+from hydra_node.datasets.audio import speaker_columns
+from hydra_node.datasets.columns import Column, Row, with_role
+from hydra_node.datasets.identity import row_key
+from hydra_node.datasets.readers.values import name_of
+from hydra_node.models.options import InvalidRequestError
 from hydra_node.system.terminal import pluralize
 
+DEFAULT_SHARE = 0.1
+MIN_SPEAKERS = 5
+"""With fewer speakers, holding one out would cost the training too many of its voices."""
+MIN_SENTENCES = 30
+"""Fewer different transcripts are a closed set, such as digits or commands, all of which the model must learn."""
+_EXCESS_SHARE = 0.25  # by which the held-out rows may exceed their intended share, since copies come as a whole
+_OPENING_CHARACTERS = 40
+_UNSTABLE = "adding rows can change which ones are held out, so this score cannot be compared with another job's"
 
-class EncodedRow(NamedTuple):
-    """The samples of one source row, of which there is at least one.
+Keys = NDArray[np.uint64]
+"""A hash for each row, of shape (rows,). Rows with equal keys stay on the same side of a split."""
+
+
+@dataclass(frozen=True)
+class Split:
+    """The rows of a dataset that a job may train on, and those on which the job is validated.
 
     Attributes:
-        samples: What the job stores.
-        inputs: The `fingerprint` of the row's input, without its label. Further ones stand for inputs that the row
-            answers along the way, such as the earlier prompts of a conversation.
-        balanced_group: The name of the row's group under `--balance-by`.
+        keys: The key of each row of the dataset.
+        training: The indices of the training rows, in ascending order.
+        validation: The indices of the held-out rows, ordered by key, so that the first ones are a random sample.
+        caveat: What limits the meaning of a validation score, as a clause for the sponsor. Usually empty.
+        speakers: For speech, the number of speakers of whom no recording is trained on.
     """
 
-    samples: Sequence[Row]
-    inputs: Sequence[int]
-    balanced_group: str = ""
+    keys: Keys
+    training: Indices
+    validation: Indices
+    caveat: str = ""
+    speakers: int = 0
 
 
-class Split(NamedTuple):
-    """A job's `size` samples in the order in which to store them, how many its spec holds out, and its `repeats`."""
-
-    samples: Iterator[Row]
-    size: int
-    held_out: int
-    repeats: tuple[int, ...]
-
-
-def fingerprint(*parts: ArrayLike) -> int:
-    """Return 64 bits that are equal for equal numbers. A collision merely keeps two rows together."""
-    digest = hashlib.sha256()
-    for part in parts:
-        values = np.asarray(part, np.float64) + 0.0  # turns -0.0 into 0.0
-        digest.update(values.size.to_bytes(8))
-        digest.update(values.tobytes())
-    return int.from_bytes(digest.digest()[:8], signed=True)
-
-
-@contextmanager
-def split_rows(
-    rows: Iterable[EncodedRow], wanted: Callable[[int], int], options: TrainingOptions, note: Note
-) -> Iterator[Split]:
-    """Read all rows into a temporary file, and yield their samples with the held-out ones in place.
+def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
+    """Split a dataset by the content of its rows, which are all read once.
 
     Args:
-        rows: At least one row.
-        wanted: Maps the number of samples to how many of them should be held out.
-        options: The sponsor's choices.
-        note: Receives the number of copies, and any change to the size of the validation split.
+        data: The rows to split.
+        share: The fraction of the rows to hold out, or None for a tenth. The actual fraction varies by chance.
 
     Raises:
-        InvalidRequestError: The sponsor asks for a validation split, but all samples belong together.
+        InvalidRequestError: A `share` is given, but all rows have the same input.
     """
-    with tempfile.TemporaryFile() as file:
-        spool = _Spool(file)
-        for row in rows:
-            spool.add(row)
-        row_groups = spool.group_rows()
-        copies = len(row_groups) - len(np.unique(row_groups))
-        if copies:
-            note(f"found {pluralize(copies, 'row')} with the input of another; copies stay on one side of the split")
-
-        groups = np.repeat(row_groups, spool.sample_counts)
-        size = len(groups)
-        positions = split_order(options.seed, size).indices(0, size)
-        is_held_out = _hold_out(groups, positions, wanted(size), is_required=bool(options.validation_split))
-        held_out = int(is_held_out.sum())
-        if held_out != wanted(size):
-            note(
-                f"holding out {pluralize(held_out, 'sample')} instead of {wanted(size):,}, "
-                "because samples with the same input or from the same row stay together"
-            )
-        order = _arrange(is_held_out, positions[:held_out])
-        repeats: tuple[int, ...] = ()
-        if options.balance_by:
-            training = positions[held_out:] if held_out else np.arange(size)  # as in `SampleSource.split`
-            order[training], repeats = _balance(spool, order[training], options.seed, note)
-        yield Split(map(spool.read, order), size, held_out, repeats)
+    if any(column.kind == "audio" for column in with_role(data.columns, "input")):
+        return _split_speech(data, share)
+    inputs = [column for column in data.columns if column.role in ("input", "prompt")]
+    # A pretrained model reads only the texts or photos, so rows that differ in nothing else are copies to it.
+    media = [column for column in inputs if column.kind in ("text", "messages", "image")]
+    columns = sorted(media or inputs, key=lambda column: column.name)
+    return split_by_keys(np.fromiter((_input_key(columns, row) for row in data), np.uint64), share)
 
 
-class _Spool:
-    """Samples on disk, and a few numbers about each row in memory."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
-        self._offsets = array("q", [0])
-        self.sample_counts = array("q")
-        self.balanced_groups = array("q")
-        self.balanced_group_numbers: dict[str, int] = {}
-        self._inputs = array("q")
-        self._further_inputs = array("q")  # pairs of a row's input and one that it answers too
-
-    def add(self, row: EncodedRow) -> None:
-        own, *further = row.inputs
-        self._inputs.append(own)
-        for other in further:
-            self._further_inputs.extend((own, other))
-        self.sample_counts.append(len(row.samples))
-        numbers = self.balanced_group_numbers
-        self.balanced_groups.append(numbers.setdefault(row.balanced_group, len(numbers)))
-        for sample in row.samples:
-            self._file.write(msgspec.msgpack.encode(sample, enc_hook=_encode_array))
-            self._offsets.append(self._file.tell())
-
-    def read(self, index: int) -> Row:
-        start, stop = self._offsets[index : index + 2]
-        self._file.seek(start)
-        sample: Row = msgspec.msgpack.decode(self._file.read(stop - start), ext_hook=_decode_array)
-        return sample
-
-    def group_rows(self) -> Indices:
-        """Return a number for each row, which it shares with every row that answers its input."""
-        inputs, groups = np.unique(self._inputs, return_inverse=True)
-        pairs = np.asarray(self._further_inputs).reshape(-1, 2)
-        # Only a row's own input connects it to others, or all conversations that begin with "Hi" would be one group.
-        pairs = pairs[np.isin(pairs[:, 1], inputs)]
-        if not len(pairs):
-            return groups
-        parents = np.arange(len(inputs))  # a disjoint-set forest
-
-        def root(group: int) -> int:
-            while parents[group] != group:
-                parents[group] = parents[parents[group]]
-                group = parents[group]
-            return group
-
-        for own, other in np.searchsorted(inputs, pairs):
-            parents[root(own)] = root(other)
-        return np.fromiter(map(root, groups), np.int64)
+def split_by_keys(keys: Keys, share: float | None) -> Split:
+    """Hold out the rows whose keys lie in the lowest `share` of the range of keys. See `split_dataset`."""
+    fraction = DEFAULT_SHARE if share is None else share
+    is_held_out = keys / 2**64 < fraction
+    if not fraction or 0 < is_held_out.mean() <= min(fraction + _EXCESS_SHARE, (1 + fraction) / 2):
+        return _split_of(keys, ~is_held_out, is_held_out)
+    # Among few different inputs, chance can hold out none, or one that most rows share.
+    is_held_out = _hold_out_by_count(keys, max(1, int(len(keys) * fraction)), is_required=bool(share))
+    return replace(_split_of(keys, ~is_held_out, is_held_out), caveat=_UNSTABLE)
 
 
-def _balance(spool: _Spool, training: Indices, seed: int, note: Note) -> tuple[Indices, tuple[int, ...]]:
-    """Return the `training` samples with the most often drawn first, and the spec's `repeats` for that order."""
-    rows = np.repeat(np.arange(len(spool.sample_counts)), spool.sample_counts)[training]
-    groups = np.asarray(spool.balanced_groups)[rows]
-    draws = balancing.count_draws(groups, rows, seed)
-    for line in balancing.describe_groups(list(spool.balanced_group_numbers), groups, draws):
-        note(line)
-    repeats = tuple(int((draws > times).sum()) for times in range(1, draws.max()))
-    return training[np.argsort(-draws, kind="stable")], repeats
-
-
-def _encode_array(values: ArrayLike) -> msgspec.msgpack.Ext:
-    encoded = io.BytesIO()
-    np.save(encoded, values, allow_pickle=False)
-    return msgspec.msgpack.Ext(0, encoded.getvalue())
-
-
-def _decode_array(_code: int, data: memoryview) -> object:
-    return np.load(io.BytesIO(data), allow_pickle=False)
-
-
-def _hold_out(groups: Indices, shuffled: Indices, wanted: int, *, is_required: bool) -> NDArray[np.bool_]:
-    """Return which samples to hold out: whole groups of about `wanted` samples in total.
-
-    Args:
-        groups: The group of each sample.
-        shuffled: The indices of all samples in random order.
-        wanted: The intended number of samples.
-        is_required: Whether far too many are better than none.
-    """
-    sizes = np.bincount(groups)
-    _, first_samples = np.unique(groups, return_index=True)
-    # One sample stands for each group. Otherwise the most frequent inputs would be the likeliest to go untrained.
-    candidates = groups[shuffled[np.isin(shuffled, first_samples)]]
-    if is_required and len(candidates) < 2:
-        raise InvalidRequestError(
-            "nothing can be held out, because all samples have the same input or come from one row",
-            remedy="divide the data into several rows, or pass --validation-split 0",
+def describe_split(split: Split, scored: int) -> list[str]:
+    """Return a line on the rows that a job neither trains on nor counts among its `scored` ones, if there are any."""
+    lines = []
+    if unscored := len(split.validation) - scored:
+        lines.append(f"to save time, {unscored:,} of the {len(split.validation):,} held-out rows are not scored")
+    if unused := len(split.keys) - len(split.training) - len(split.validation):
+        lines.append(
+            f"not training on {pluralize(unused, 'recording')} that share a speaker or a sentence with the held-out "
+            "ones; --validation-split 0 trains on everything"
         )
+    return lines
+
+
+def array_key(*parts: ArrayLike) -> int:
+    """Return the key of an input that consists of arrays. Equal numbers give equal keys, whatever their type."""
+    values = [np.asarray(part, np.float64) + 0.0 for part in parts]  # adding zero turns -0.0 into 0.0
+    return _hash(*(each.tobytes() for each in values))
+
+
+def _split_of(keys: Keys, is_trained: NDArray[np.bool_], is_held_out: NDArray[np.bool_]) -> Split:
+    held_out = np.flatnonzero(is_held_out)
+    return Split(keys, np.flatnonzero(is_trained), held_out[np.argsort(keys[held_out], kind="stable")])
+
+
+def _hold_out_by_count(keys: Keys, wanted: int, *, is_required: bool) -> NDArray[np.bool_]:
+    """Mark about `wanted` rows, in whole groups with equal keys. If `is_required`, too many are better than none."""
+    distinct, sizes = np.unique(keys, return_counts=True)
+    if len(distinct) < 2:
+        if is_required:
+            raise InvalidRequestError(
+                "nothing can be held out, because all samples have the same input or come from one row",
+                remedy="divide the data into several rows, or pass --validation-split 0",
+            )
+        return np.zeros(len(keys), np.bool_)
     chosen = []
     room = wanted
-    for group in candidates:
-        if not room:
-            break
-        if sizes[group] <= room:
-            chosen.append(group)
-            room -= sizes[group]
-    if not chosen and len(candidates) > 1:
-        smallest = candidates[sizes[candidates].argmin()]
-        if is_required or sizes[smallest] <= 2 * wanted:
-            chosen.append(smallest)
-    return np.isin(groups, chosen)
+    for key, size in zip(distinct, sizes, strict=True):
+        if size <= room:
+            chosen.append(key)
+            room -= size
+    if not chosen and (is_required or sizes.min() <= 2 * wanted):
+        chosen.append(distinct[sizes.argmin()])
+    return np.isin(keys, np.array(chosen, np.uint64))
 
 
-def _arrange(is_held_out: NDArray[np.bool_], positions: Indices) -> Indices:
-    """Return the sample to store at each position, after swapping the held-out samples into `positions`."""
-    misplaced = np.setdiff1d(np.flatnonzero(is_held_out), positions)
-    free = positions[~is_held_out[positions]]
-    order = np.arange(len(is_held_out))
-    order[free] = misplaced
-    order[misplaced] = free
-    return order
+def _split_speech(data: sharded.DatasetReader, share: float | None) -> Split:
+    """Hold out other speakers if there are enough, and other sentences unless those are a closed set."""
+    clips, sentences, speakers = _speech_keys(data)
+    is_closed_set = len(np.unique(sentences)) < min(MIN_SENTENCES, len(sentences) / 2)
+    by_text = split_by_keys(clips if is_closed_set else sentences, share)
+    caveats = ["the few different sentences were also trained on"] * is_closed_set
+
+    if len(np.unique(speakers)) >= MIN_SPEAKERS:
+        is_new_voice = np.isin(np.arange(len(clips)), split_by_keys(speakers, share).validation)
+        is_trained = ~is_new_voice
+        is_held_out = is_new_voice
+        if not is_closed_set:
+            # Many speakers read the same sentences. Those that are held out by their key are not trained on in any
+            # voice, and a new voice is scored only on sentences that the training does not contain.
+            is_reserved = np.isin(sentences, sentences[by_text.validation])
+            is_trained = is_trained & ~(is_reserved & np.isin(sentences, sentences[is_new_voice]))
+            is_held_out = is_new_voice & ~np.isin(sentences, sentences[is_trained])
+        if is_held_out.any() and is_trained.any():
+            caveats.append(_UNSTABLE)
+            voices = len(np.unique(speakers[is_held_out]))
+            return replace(_split_of(clips, is_trained, is_held_out), caveat="; ".join(caveats), speakers=voices)
+
+    caveats += ["the held-out speakers were also trained on, so new voices will do worse", by_text.caveat]
+    return replace(by_text, caveat="; ".join(filter(None, caveats)))
+
+
+def _speech_keys(data: sharded.DatasetReader) -> tuple[Keys, Keys, Keys]:
+    """Return the keys of each row's recording, sentence and speaker. Unknown speakers count as one."""
+    recordings = with_role(data.columns, "input")
+    transcripts = with_role(data.columns, "completion")
+    named = [column for column in data.columns if column.name in speaker_columns(each.name for each in data.columns)]
+    keys = []
+    for row, contributor in zip(data, data.contributors(), strict=False):
+        speaker = name_of(named[0], row[named[0].name]) if named else ""
+        words = [_without_punctuation(str(row[column.name] or "")) for column in transcripts]
+        keys.append((_input_key(recordings, row), _hash(*map(_fold, words)), _hash(_fold(speaker or contributor))))
+    clips, sentences, speakers = np.array(keys, np.uint64).T
+    return clips, sentences, speakers
+
+
+def _input_key(columns: Sequence[Column], row: Row) -> int:
+    return _hash(*(_identify(column, row[column.name]) for column in columns))
+
+
+def _identify(column: Column, value: Any) -> bytes:
+    """Return bytes that are equal for equal cells, and do not depend on the other rows of the dataset."""
+    if value is None:
+        return b""
+    match column.kind:
+        case "text":
+            return _fold(value)
+        case "messages":
+            return _fold(_opening(value))
+        case "image":
+            return bytes(value)  # the size to which `row_key` would shrink a photo depends on the other photos
+    return row_key([column], {column.name: value})
+
+
+def _opening(messages: Sequence[Any]) -> str:
+    """Return the user's first words in a conversation, which the conversation shares with its own continuations."""
+    opening = ""
+    for message in messages:
+        # A greeting alone would join all conversations that begin with "Hi".
+        if message["role"] == "user" and len(opening) < _OPENING_CHARACTERS:
+            opening += f" {message['content']}"
+    return opening or " ".join(message["content"] for message in messages)
+
+
+def _without_punctuation(text: str) -> str:
+    return "".join(each for each in text if not unicodedata.category(each).startswith("P"))
+
+
+def _fold(text: str) -> bytes:
+    """Encode a text without the differences of case, spacing and Unicode form, which many tokenizers ignore."""
+    return " ".join(unicodedata.normalize("NFKC", text).casefold().split()).encode(errors="replace")
+
+
+def _hash(*parts: bytes) -> int:
+    digest = hashlib.blake2b(digest_size=8)
+    for part in parts:
+        digest.update(len(part).to_bytes(8))
+        digest.update(part)
+    return int.from_bytes(digest.digest())

@@ -11,8 +11,8 @@ from playwright.sync_api import Page, expect, sync_playwright
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.training import describe_outcome
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor.jobs.evaluate import groups, statistics
-from hydra_node.roles.sponsor.jobs.evaluate.results import Metric, Outcome
+from hydra_node.evaluation import groups, statistics
+from hydra_node.evaluation.results import Metric, Outcome
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, TITLE, Background, accessibility_issues, require_browser
 
 pytestmark = pytest.mark.slow

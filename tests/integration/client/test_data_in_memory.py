@@ -10,7 +10,7 @@ from sklearn.datasets import load_iris
 
 from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions
 from hydra_node.datasets.readers.frames import to_frame
-from hydra_node.roles.sponsor.jobs.evaluate import records
+from hydra_node.roles.sponsor.jobs import records
 
 pytestmark = pytest.mark.slow
 TRAINING = TrainingOptions(steps=3)

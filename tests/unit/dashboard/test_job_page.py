@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from hydra_node.models.preview import Preview, PreviewMetric
 
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.chain.bindings.base import ContractEvent
@@ -20,11 +21,10 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.training import _read_spec
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.curve import CurvePoint, ValidationCurve
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.models.preview import Preview, PreviewMetric
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.head import Certification
-from hydra_node.roles.sponsor.jobs.validation.curve import CurvePoint, ValidationCurve
 from hydra_node.web.cache import DocumentCache, Loaded
 from tests.support.events import make_event
 from tests.unit.dashboard import test_pages

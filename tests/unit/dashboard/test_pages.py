@@ -24,7 +24,7 @@ from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.view import ChainView
-from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve
+from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.web.cache import Loaded
 from tests.support.events import FakeHistory, make_event
 

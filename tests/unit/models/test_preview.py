@@ -1,7 +1,6 @@
 """A sponsor can tell whether its model beats what is free."""
 
 import numpy as np
-
 from hydra_node.models.preview import score_preview
 
 

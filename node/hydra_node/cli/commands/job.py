@@ -16,6 +16,7 @@ from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.campaign_status import CampaignStatus
 from hydra_node.roles.participant.job_status import JobStatus
@@ -137,12 +138,15 @@ def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
 def export(
     number: NumberArgument,
     out: Annotated[Path, typer.Option(help="Folder to create, or a .safetensors file for the weights alone.")],
-    step: Annotated[int | None, typer.Option(min=0, help="Take this step's checkpoint instead of the best.")] = None,
+    step: Annotated[
+        int | None, typer.Option(min=0, help="Take this step's checkpoint instead of the best model.")
+    ] = None,
     *,
     client: Client,
 ) -> None:
-    """Save a job's best checkpoint with a model card, even while the job runs.
+    """Save a job's best model with its card, even while the job runs.
 
+    That is the best checkpoint or, if you named no model and training has not beaten it, the free baseline.
     Only the machine that has created the job keeps checkpoints. Any other gets the last one once the job is settled;
     validators keep it for 30 days.
     The card includes the results of an earlier `job evaluate`.
@@ -154,7 +158,7 @@ def export(
 
 def evaluate(
     context: typer.Context,
-    jobs: Annotated[list[int], typer.Argument(min=1, help="IDs of finished jobs. The first is the baseline.")],
+    models: Annotated[list[str], typer.Argument(help="Numbers of finished jobs, or exported folders.")],
     test: Annotated[str, typer.Option(metavar="FILE", help="Private test set, for results by --group-by COLUMN.")] = "",
     group_by: Annotated[
         list[str], typer.Option(metavar="COLUMN", help="Column of the test set that defines groups. Repeatable.")
@@ -164,20 +168,24 @@ def evaluate(
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=COLUMN_MAPPING)],
     client: Client,
 ) -> None:
-    """Measure finished jobs by class and group, and compare them.
+    """Compare models on the same rows, by class and group.
 
-    Runs the models on this machine, on the same rows. Without --test, it uses the test set and the groups that were
-    given to `job create`. With --validation, it instead gives each job's loss and accuracy at each checkpoint.
+    Says whether each model really differs from the first, or a single job from its baseline. Without --test, it uses
+    the test set that was given to `job create`, or else the last job's held-out rows. With --validation, it instead
+    gives each job's results at each checkpoint.
     The dashboard and later model cards show the latest results.
 
     Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect
     """
+    named = [int(each) if each.isdecimal() else each for each in models]
     if validation:
         reject_conflicts(context, "--validation", "test", "group_by", *COLUMN_MAPPING)
-        for number in jobs:
+        for number in named:
+            if isinstance(number, str):
+                raise InvalidOptionError(f"--validation needs a job, and not {number!r}", remedy="pass --test FILE")
             client.job(number).measure()
         return
-    client.evaluate(*jobs, test=test or None, group_by=group_by, columns=columns)
+    client.evaluate(*named, test=test or None, group_by=group_by, columns=columns)
 
 
 def verify(

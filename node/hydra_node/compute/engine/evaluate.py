@@ -1,7 +1,7 @@
 """A job's result: how good its weights are, and the file in which they are published."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import numpy as np
@@ -37,8 +37,13 @@ class EvalResult(NamedTuple):
 
 def evaluate_model(model: FlatModel, samples: SampleSource) -> EvalResult:
     """Return a model's loss and accuracy on `samples`, at its current weights."""
-    batches = samples.batches(_SORTED_MICRO_BATCHES * model.program.manifest.micro_batch)
-    return EvalResult.of(model.score(batch) for batch in batches)
+    return EvalResult.of(score_samples(model, samples))
+
+
+def score_samples(model: FlatModel, samples: SampleSource) -> Iterator[Score]:
+    """Yield the score of each of the `samples` at a model's current weights, though not in the samples' order."""
+    for batch in samples.batches(_SORTED_MICRO_BATCHES * model.program.manifest.micro_batch):
+        yield from model.score_each(batch)
 
 
 def checkpoint_buffers(program: Program, parameters: Vector, step: int) -> list[memoryview]:

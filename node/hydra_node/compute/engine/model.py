@@ -2,7 +2,7 @@
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -138,14 +138,16 @@ class FlatModel(Model):
 
     def score(self, samples: Samples) -> Score:
         """Run the evaluation graphs, which have no dropout, and sum their outputs over the samples."""
-        loss = correct = targets = 0.0
+        return Score(*np.array([(0.0, 0.0, 0.0), *self.score_each(samples)]).sum(axis=0).tolist())
+
+    def score_each(self, samples: Samples) -> Iterator[Score]:
+        """Yield the outputs of the evaluation graphs for each sample, in the order of the micro-batches."""
         for batch in self.program.micro_batches(samples):
             outputs = self._executor.run(self.program.graphs[batch.bucket].evaluation, self.inputs(batch))
             for row in range(batch.samples):
-                loss += float(outputs["loss"][row])
-                correct += float(outputs["correct"][row]) if "correct" in outputs else 0.0
-                targets += float(outputs["targets"][row]) if "targets" in outputs else 1.0
-        return Score(loss, correct, targets)
+                correct = float(outputs["correct"][row]) if "correct" in outputs else 0.0
+                targets = float(outputs["targets"][row]) if "targets" in outputs else 1.0
+                yield Score(float(outputs["loss"][row]), correct, targets)
 
     def _accumulate(self, batches: Iterable[MicroBatch]) -> Gradient:
         vector = np.zeros(self.size, np.float32)

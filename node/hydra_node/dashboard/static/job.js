@@ -3,7 +3,7 @@
 import { at, facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
 import { account, amount, count, named, percent, phase, short, size } from "./format.js";
 import { outcome } from "./outcome.js";
-import { curves, tiles } from "./training.js";
+import { assessment, curves, tiles } from "./training.js";
 
 /** Redraw a part of the page only if its data has changed, so that plots and selections survive updates. */
 function part(name, data, render) {
@@ -29,7 +29,10 @@ export function job(page) {
   document.title = `${title} · Hydra`;
   part("summary", page, () => summary(page));
   if (page.kind === "training") {
-    part("outcome", page.outcome, () => page.outcome && outcome(page.outcome));
+    part("outcome", [page.assessment, page.outcome], () => [
+      page.assessment && assessment(page.assessment),
+      page.outcome && outcome(page.outcome),
+    ]);
     part("curves", page.curves, () => curves(page));
     const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
     part("model", [hasCheckpoint, page.model, page.export], () => hasCheckpoint && model(page));

@@ -1,4 +1,4 @@
-// A model's results on the sponsor's test set: by class and group, against an earlier job, and as a confusion matrix.
+// A model's results on the sponsor's test set: by class and group, against another model, and as a confusion matrix.
 
 import { h, nothing, panel, tile } from "./dom.js";
 import { count, short } from "./format.js";
@@ -21,25 +21,26 @@ export function outcome(results) {
     "Results by group",
     nothing(["Measured on this machine, on ", h("bdi", {}, results.test), ". ", legend(results)]),
     h("dl", { class: "numbers" }, tiles(results)),
+    results.has_failed && h("p", { class: "bad" }, "Failed: the model gives the same answer for every row."),
     results.warnings.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     slices(results),
     results.confusion && confusion(results.confusion),
   );
 }
 
-function legend({ baseline }) {
+function legend({ reference }) {
   const bars = "Bars are 95% intervals";
-  return baseline ? `${bars}, and rings mark job ${baseline} on the same rows.` : `${bars}.`;
+  return reference ? `${bars}, and rings mark ${reference} on the same rows.` : `${bars}.`;
 }
 
-function tiles({ metric, overall, worst, baseline, verdicts }) {
+function tiles({ metric, overall, worst, reference, verdicts }) {
   const scored = (name, { score, rows }) =>
     tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${count(rows)} rows`);
   const changes = `classes and groups: ${count(verdicts.better ?? 0)} better, ${count(verdicts.worse ?? 0)} worse`;
   return [
     scored(`Test ${metric}`, overall),
     worst && scored(["Worst: ", h("bdi", {}, worst.name)], worst),
-    baseline && tile(`Compared with job ${baseline}`, change(metric, overall.change), changes),
+    reference && tile(`Compared with ${reference}`, change(metric, overall.change), changes),
   ];
 }
 
@@ -51,12 +52,12 @@ function change(metric, { difference, verdict }) {
 }
 
 function slices(results) {
-  const { metric, baseline, sections } = results;
+  const { metric, reference, sections } = results;
   const ends = sections
     .flatMap((section) => section.slices)
-    .map(({ score, change }) => Math.max(score.high ?? score.value, change?.baseline.value ?? 0));
+    .map(({ score, change }) => Math.max(score.high ?? score.value, change?.reference.value ?? 0));
   const axisEnd = metric === "accuracy" ? 1 : Math.max(Number.MIN_VALUE, ...ends);
-  const titles = ["Rows", metric, "95% interval", ...(baseline ? [`Job ${baseline}`, "Change"] : [])];
+  const titles = ["Rows", metric, "95% interval", ...(reference ? [reference, "Change"] : [])];
   return sections.map(({ kind, slices: rows, omitted }) => {
     const heads = [HEADINGS[kind], ...titles].map((title) => h("th", { scope: "col" }, title));
     const body = rows.map((slice) => sliceRow(results, slice, axisEnd));
@@ -72,7 +73,7 @@ function slices(results) {
   });
 }
 
-function sliceRow({ metric, baseline, worst, min_rows: minRows }, slice, axisEnd) {
+function sliceRow({ metric, reference, worst, min_rows: minRows }, slice, axisEnd) {
   const tag = (text, kind) => [" ", h("span", { class: `tag ${kind}` }, text)];
   const tags = [slice.name === worst?.name && tag("worst", "worst"), slice.rows < minRows && tag("few rows", "few")];
   return h(
@@ -83,7 +84,7 @@ function sliceRow({ metric, baseline, worst, min_rows: minRows }, slice, axisEnd
     h("td", { class: "score" }, figure(metric, slice.score.value)),
     h("td", { class: "interval" }, h("div", {}, bar(slice, axisEnd), h("span", {}, interval(metric, slice.score)))),
     slice.change && [
-      h("td", { class: "before", "data-label": `job ${baseline}: ` }, figure(metric, slice.change.baseline.value)),
+      h("td", { class: "before", "data-label": `${reference}: ` }, figure(metric, slice.change.reference.value)),
       h("td", { class: "difference" }, change(metric, slice.change)),
     ],
   );
@@ -101,7 +102,7 @@ function bar({ score, change }, axisEnd) {
     "div",
     { class: "bar", "aria-hidden": "true" },
     score.low !== null && mark("range", score.low, score.high),
-    change && mark("ring", change.baseline.value),
+    change && mark("ring", change.reference.value),
     mark("dot", score.value),
   );
 }

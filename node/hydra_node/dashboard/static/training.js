@@ -1,6 +1,6 @@
 // The first screen of a training job: its key figures and its curves.
 
-import { h, nothing, panel, tile } from "./dom.js";
+import { h, nothing, panel, table, tile } from "./dom.js";
 import { amount, count, percent, short, until, when } from "./format.js";
 import { linePlot } from "./plot.js";
 
@@ -29,7 +29,9 @@ function metricTile({ validation, holds_out_data: holdsOutData }) {
     return tile("Validation", "–", reason);
   }
   const { name, value, step, baseline } = validationMetric(validation);
-  const details = [step, `${count(validation.samples)} samples`, baseline];
+  const { format } = METRICS[validation.metric];
+  const interval = validation.low !== null && `${format(validation.low)} to ${format(validation.high)}`;
+  const details = [interval, step, `${count(validation.samples)} samples`, baseline];
   return tile(`Validation ${name}`, value, details.filter(Boolean).join(" · "));
 }
 
@@ -56,6 +58,23 @@ export function tiles(page) {
       ", with fees",
     ]),
   ];
+}
+
+/** Create the section that says whether training has beaten what is free, with any texts that both models wrote. */
+export function assessment({ conclusion, has_failed: hasFailed, scores, examples }) {
+  const text = (name) => (example) => h("bdi", {}, example[name]);
+  const columns = [
+    ["Prompt", text("prompt")],
+    ["In the data", text("truth")],
+    ["Untrained model", text("untrained")],
+    ["Trained model", text("trained")],
+  ];
+  return panel(
+    "Beside what is free",
+    h("p", { class: hasFailed ? "bad" : "" }, h("strong", {}, `${conclusion[0].toUpperCase()}${conclusion.slice(1)}.`)),
+    scores.map((line) => nothing(line)),
+    examples.length > 0 && table("Examples", examples[0].prompt ? columns : columns.slice(1), examples),
+  );
 }
 
 export function curves({ curves: all, validation, progress: { steps } }) {

@@ -60,6 +60,8 @@ class ReadOptions(Options):
     """Also store the columns that training does not use."""
     keep: Annotated[tuple[str, ...], NO_FLAG] = ()
     """Columns to store in any case, if the source has them. `drop` then only hides them from the model."""
+    keep_speakers: Annotated[bool, NO_FLAG] = False
+    """Store the column that names the speaker of each recording, unless it is dropped. A job's split needs it."""
     personal_data: Annotated[PersonalDataChoice, Flag(in_file=False)] = "stop"
     """What to do before publishing rows with card numbers, contact details, coordinates or device IDs."""
 

@@ -199,7 +199,8 @@ class Table:
             doubts.check_guess(readable, assigned, self.options, omitted)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
-        kept = [name for name in self.profiles if keep_unused or name in self.options.keep or name in groups]
+        keep = self._kept_names(kind for kind, _ in assigned.values())
+        kept = [name for name in self.profiles if keep_unused or name in keep or name in groups]
         tabular = {
             name for name, (kind, role) in assigned.items() if kind in ("number", "category") and role == "input"
         }
@@ -211,7 +212,7 @@ class Table:
         for name, profile in self.profiles.items():
             if name in groups:
                 assigned.setdefault(name, (groups[name], "unused"))
-            elif keep_unused or name in self.options.keep:
+            elif keep_unused or name in keep:
                 assigned.setdefault(name, (_unused_kind(profile), "unused"))
             elif name not in assigned:
                 self.report(f"  {name!r}: not used for training, left out")
@@ -221,6 +222,11 @@ class Table:
         for name, column in columns.items():
             self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
         return columns
+
+    def _kept_names(self, kinds: Iterable[Kind]) -> list[str]:
+        """Return the columns to store although training does not read them, given the `kinds` that it does read."""
+        has_speakers = self.options.keep_speakers and "audio" in kinds
+        return [*self.options.keep, *audio.speaker_columns(self.profiles if has_speakers else ())]
 
     def find_groups(self) -> list[str]:
         """Return the columns whose values repeat as the names of groups do, such as a dialect or a speaker's number."""
@@ -246,7 +252,8 @@ class Table:
                 self.report(f"using column {name!r} as {column.name!r}")
             matched[name] = column
         taken = {*matched, *(column.name for column in wanted)}
-        kept = [name for name in self.options.keep if name in self.profiles and name not in taken]
+        keep = self._kept_names(column.kind for column in wanted)
+        kept = [name for name in keep if name in self.profiles and name not in taken]
         matched |= {name: Column(name, "text", "unused") for name in kept}
         self.check_flags(matched)
         self.screen(matched)  # first, or the categories of skipped rows would be published

@@ -1,4 +1,4 @@
-"""Write an `mlp` or `cnn` as one ONNX graph, from its raw columns to its predictions.
+"""Write an `mlp`, a `cnn` or their free baseline as one ONNX graph, from its raw columns to its predictions.
 
 All operators are chosen here. A stranger's job supplies only checked tensors, names and sizes, so this needs no
 sandbox.
@@ -6,7 +6,8 @@ sandbox.
 
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -16,12 +17,13 @@ from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.features import feature_shape
 from hydra_node.datasets.readers.values import MISSING
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.exported.free_model import LEAF, FreeMethod, FreeModel
 from hydra_node.models.exported.onnx_features import encode_inputs
-from hydra_node.models.exported.onnx_graph import OnnxGraph
+from hydra_node.models.exported.onnx_graph import ML_DOMAIN, OnnxGraph
 from hydra_node.models.exported.usage import ONNX_FILE, input_kind
 from hydra_node.models.exported.weights import ExportedNetwork, layer_shapes, read_network
 from hydra_node.models.options import class_names
-from hydra_node.models.recipe import WEIGHTS_FILE, SmallModel
+from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe, SmallModel
 
 _OUTPUTS = ("label", "probabilities", "value", "unknown")
 _MAX_WEIGHT_BYTES = 1_500_000_000  # a protobuf message holds 2 GiB
@@ -36,20 +38,29 @@ def write_onnx(folder: Path) -> None:
             remedy="export only its weights, with --out FILE.safetensors",
         )
     network = read_network(folder)
-    recipe = network.recipe
+    _write_graph(folder, network.recipe, partial(_apply_network, network), network.recipe.output_scaling)
+
+
+def write_free_onnx(folder: Path, recipe: NetworkRecipe, model: FreeModel) -> None:
+    """Write a free model as model.onnx, with the same inputs and outputs as the network that `recipe` describes."""
+    _write_graph(folder, recipe, partial(_apply_free_model, model), None if model.classes else (1.0, 0.0))
+
+
+def _write_graph(
+    folder: Path, recipe: NetworkRecipe, apply: Callable[[OnnxGraph, str], str], scaling: tuple[float, float] | None
+) -> None:
+    """Write a graph in which `apply` maps the features to logits, or to a number that has the given `scaling`."""
     inputs = _name_inputs(with_role(recipe.columns, "input"))
     graph = OnnxGraph(reserved=inputs)
     features, unknown = encode_inputs(graph, inputs)
-    if recipe.table:
-        features = _apply_table_encoding(graph, network, features)
-    outputs = _apply_layers(graph, network, features)
+    outputs = apply(graph, features)
 
     metadata = {
         "columns": json.dumps([_describe_input(name, column) for name, column in inputs.items()]),
         "gaps": json.dumps(sorted(MISSING)),
     }
-    if recipe.output_scaling:
-        scale, mean = recipe.output_scaling
+    if scaling:
+        scale, mean = scaling
         standardized = graph.apply("Cast", graph.apply("Squeeze", outputs, [1]), to=TensorProto.DOUBLE)
         value = graph.apply("Add", graph.apply("Mul", standardized, scale), mean)
         graph.add_output("value", value, TensorProto.DOUBLE)
@@ -81,6 +92,42 @@ def _describe_input(name: str, column: Column) -> dict[str, object]:
     details = {"categories": column.names, "shape": column.shape, "order": column.date}
     present = {key: value for key, value in details.items() if value}
     return {"name": column.name, "input": name, "kind": input_kind(column), **present}
+
+
+def _apply_free_model(model: FreeModel, graph: OnnxGraph, features: str) -> str:
+    """Add the operators of `FreeModel.predict`, up to the scores."""
+    arrays = model.arrays
+    if model.method is not FreeMethod.BOOSTING:
+        return graph.apply("Gemm", features, arrays["weight"], arrays["bias"], transB=1)
+    # ONNX numbers the nodes within each tree.
+    is_leaf = arrays["feature"] == LEAF
+    trees = np.searchsorted(arrays["root"], np.arange(len(is_leaf)), side="right") - 1
+    roots = arrays["root"][trees]
+    nodes = np.arange(len(is_leaf)) - roots
+    return graph.apply(
+        "TreeEnsembleRegressor",
+        features,
+        domain=ML_DOMAIN,
+        n_targets=len(arrays["bias"]),
+        base_values=arrays["bias"].tolist(),
+        nodes_treeids=trees.tolist(),
+        nodes_nodeids=nodes.tolist(),
+        nodes_modes=np.where(is_leaf, "LEAF", "BRANCH_LEQ").tolist(),
+        nodes_featureids=np.where(is_leaf, 0, arrays["feature"]).tolist(),
+        nodes_values=arrays["threshold"].tolist(),
+        nodes_truenodeids=(arrays["left"] - roots).tolist(),
+        nodes_falsenodeids=(arrays["right"] - roots).tolist(),
+        target_treeids=trees[is_leaf].tolist(),
+        target_nodeids=nodes[is_leaf].tolist(),
+        target_ids=arrays["output"][trees[is_leaf]].tolist(),
+        target_weights=arrays["value"][is_leaf].tolist(),
+    )
+
+
+def _apply_network(network: ExportedNetwork, graph: OnnxGraph, features: str) -> str:
+    if network.recipe.table:
+        features = _apply_table_encoding(graph, network, features)
+    return _apply_layers(graph, network, features)
 
 
 def _apply_table_encoding(graph: OnnxGraph, network: ExportedNetwork, features: str) -> str:

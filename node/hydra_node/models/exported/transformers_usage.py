@@ -46,20 +46,20 @@ def predict(path):
         warnings.warn(f"{path} is longer than the model's {window} s, so words may be lost; split it at pauses")
     return transcribe(channels.mean(axis=1))["text"].strip()
 """
-_SCORE_TEXT = """
+_READ_TEXT = """
 def predict(*texts):  # one text for each input column
-    scores = model(**tokenizer(*texts, truncation=True, return_tensors="pt")).logits[0]
+    inputs = tokenizer(*texts, truncation=True, return_tensors="pt")
 """
-_SCORE_IMAGE = """
+_READ_IMAGE = """
 def predict(path):
     image = ImageOps.exif_transpose(Image.open(path))
     if image.mode[0] in "IF":  # 16 bits, or floating point
         peak = 1 if image.mode == "F" else 65535
         image = Image.fromarray(np.rint(np.asarray(image, "float32") * 255 / peak).astype("uint8"))
     image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
-    scores = model(**processor(image.convert("RGB"), return_tensors="pt")).logits[0]
+    inputs = processor(image.convert("RGB"), return_tensors="pt")
 """
-_BEST_CLASS = "    return model.config.id2label[scores.argmax().item()]\n"
+_BEST_CLASS = "    return model.config.id2label[model(**inputs).logits.argmax().item()]\n"
 _ENCODE_CHAT = """
 def encode(prompt):  # a text, or a list of messages
     messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
@@ -100,7 +100,7 @@ def describe_usage(recipe: TransformersRecipe) -> str:
 
 def usage_code(recipe: TransformersRecipe) -> str:
     """Return Python code that defines `predict`, to be run in the exported folder."""
-    return _loading_code(recipe) + _predicting_code(recipe)
+    return loading_code(recipe) + _predicting_code(recipe)
 
 
 def _introduction(recipe: TransformersRecipe) -> str:
@@ -118,7 +118,13 @@ def _introduction(recipe: TransformersRecipe) -> str:
     return text
 
 
-def _loading_code(recipe: TransformersRecipe) -> str:
+def input_code(recipe: TransformersRecipe) -> str:
+    """Return the first lines of a classifier's `predict`, which turn its arguments into the model's `inputs`."""
+    return _READ_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _READ_TEXT
+
+
+def loading_code(recipe: TransformersRecipe) -> str:
+    """Return Python code that loads an export as `model`, together with its `tokenizer` or `processor`."""
     arguments = '"."'
     if recipe.needs_unrounded_copy:
         arguments += f', subfolder="{UNROUNDED_FOLDER}"'
@@ -131,8 +137,7 @@ def _loading_code(recipe: TransformersRecipe) -> str:
 
 def _predicting_code(recipe: TransformersRecipe) -> str:
     if not recipe.task.generates:
-        scoring = _SCORE_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _SCORE_TEXT
-        return scoring + _BEST_CLASS
+        return input_code(recipe) + _BEST_CLASS
     if recipe.task is Task.TRANSCRIPTION:
         return _TRANSCRIBE
     if recipe.prompt_format is PromptFormat.CHAT:

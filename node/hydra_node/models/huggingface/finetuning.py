@@ -1,16 +1,15 @@
 """The draft of a job that trains a transformers model."""
 
-import math
 import pkgutil
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import islice
+from typing import Any
 
 import numpy as np
 
 from hydra_node.compute import pretrained
-from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.data.samples import split_order
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
@@ -18,7 +17,7 @@ from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
-from hydra_node.models.balancing import GroupOf, find_groups
+from hydra_node.models.balancing import find_groups
 from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
@@ -31,17 +30,26 @@ from hydra_node.models.hyperparameters import (
     pretraining_defaults,
     rows_needed,
     schedule,
-    validation_size,
+    scored_rows,
 )
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
-from hydra_node.models.splitting import EncodedRow, split_rows
+from hydra_node.models.sample_order import open_spool
+from hydra_node.models.splitting import describe_split, split_dataset
 from hydra_node.system.terminal import pluralize
 
 _READ_ROWS = 32
 
 
-def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: TrainingOptions, note: Note) -> Draft:
+def draft(
+    ipfs: IpfsClient,
+    source: str,
+    data: sharded.DatasetReader,
+    options: TrainingOptions,
+    note: Note,
+    *,
+    is_default: bool = False,
+) -> Draft:
     """Load a model, give it a head for its task, and store the preprocessed rows that the job needs.
 
     The model trains in eval mode: dropout is off, and batch normalization keeps its statistics.
@@ -52,6 +60,8 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         data: The source dataset.
         options: The sponsor's choices.
         note: Receives progress, decisions and changes to the data.
+        is_default: Whether Hydra has chosen the model. A classifier that cannot read the texts' script is then no
+            error, because the job can export character n-grams instead.
 
     Raises:
         InvalidRequestError: The data does not suit the task, or a row is invalid.
@@ -81,19 +91,23 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         preprocessor.adapt(data)
     with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
         feeds = preprocessor.prepare()
-    held_out_rows = validation_size(options, defaults, len(data))
-    rows = held_out_rows + rows_needed(options, defaults, len(data) - held_out_rows)
-
-    def wanted(samples: int) -> int:  # a row may give many, or none
-        if rows == len(data):
-            return validation_size(options, defaults, samples)
-        return min(math.ceil(held_out_rows * samples / rows), samples - 1)
-
-    with split_rows(_encode_rows(preprocessor, data, rows, group_of), wanted, options, note) as split:
-        dataset, lengths = store_samples(ipfs, feeds, split.samples, data.license_name)
+    split = split_dataset(data, options.validation_split)
+    scored = split.validation[: scored_rows(options, defaults)]
+    for line in describe_split(split, len(scored)):
+        note(line)
+    training = _choose_training_rows(split.training, rows_needed(options, defaults, len(split.training)), options, note)
+    rows = np.union1d(training, scored)
+    has_fallback = is_default and task is Task.TEXT_CLASSIFICATION
+    with open_spool() as spool:
+        for index, samples in _encode_rows(preprocessor, data, rows, may_be_unreadable=has_fallback):
+            spool.add(index, samples, group_of(index))
+        ordered = spool.arrange(scored, options, note)
+        dataset, lengths = store_samples(ipfs, feeds, ordered.samples, data.license_name)
     stored = sharded.open_dataset(ipfs, dataset)
-    [shown] = stored.take(split_order(options.seed, len(stored)).indices(split.held_out, split.held_out + 1).tolist())
-    if rows < len(data) and options.epochs:
+    [shown] = stored.take(
+        split_order(options.seed, len(stored)).indices(ordered.held_out, ordered.held_out + 1).tolist()
+    )
+    if len(training) < len(split.training) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept
 
     # Keep what an export needs, check that it loads, and then add the adapters.
@@ -101,8 +115,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    first_rows = islice(_random_rows(data, rows, options.seed, lambda _: None), CHECKED_ROWS)
-    check_round_trip(files, preprocessor, list(first_rows))
+    check_round_trip(files, preprocessor, list(_read_rows(data, rows[:CHECKED_ROWS], note)))
     dtype = base_model.checkpoint_dtype(base_model.weights_folder(folder))
     recipe = TransformersRecipe(
         task,
@@ -123,7 +136,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         dataset=dataset,
         feeds=feeds,
         schedule=schedule(
-            options, defaults, split.size, split.held_out, count_trainable(module), repeats=split.repeats
+            options, defaults, len(stored), ordered.held_out, count_trainable(module), repeats=ordered.repeats
         ),
         provenance={
             **origin,
@@ -134,21 +147,29 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         recipe=recipe,
         lengths=lengths,
         fixed_tokens=preprocessor.fixed_tokens,
-        targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,
+        targets_per_sample=round(preprocessor.targets / len(stored), 2) or 1.0,
         files=files,
         sample=preprocessor.describe(shown),
         max_lr=0.0 if options.lr else defaults.max_lr,
+        split=replace(split, validation=scored[np.isin(scored, ordered.rows)]),  # the model may have skipped some
     )
     if from_scratch or task.traits.label_kind != "category":
         return drafted
-
-    # Fit a classifier's output layer, and score it beside a baseline.
     inherited = heads.plan_head(base_model.read_config(folder), task, names).inherited
+    return _fit_output_layer(model, drafted, stored, ordered.rows, note, inherited=inherited)
+
+
+def _fit_output_layer(
+    model: Any, drafted: Draft, stored: sharded.DatasetReader, rows: Indices, note: Note, *, inherited: int
+) -> Draft:
+    """Run `warm_start` on a classifier, and add its embeddings to the draft. `rows` has each stored sample's row."""
     with naming_the_architecture(drafted):
-        started = warm_start(model, drafted, stored, note, inherited=inherited)
-    if started.is_fitted or inherited:
+        embeddings = warm_start(model, drafted, stored, note, inherited=inherited)
+    if embeddings or inherited:
         base_model.freeze_hidden_head(model)
-    return replace(drafted, preview=started.preview)
+    if not embeddings:
+        return drafted
+    return replace(drafted, embeddings=embeddings._replace(rows=rows[embeddings.rows]))
 
 
 def preprocessor_of(task: Task) -> type[Preprocessor]:
@@ -179,19 +200,19 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
 
 
 def _encode_rows(
-    preprocessor: Preprocessor, data: sharded.DatasetReader, count: int, group_of: GroupOf
-) -> Iterator[EncodedRow]:
-    """Yield the samples of `count` randomly chosen rows, each with the index of its `row` and its `part` of it."""
+    preprocessor: Preprocessor, data: sharded.DatasetReader, chosen: Indices, *, may_be_unreadable: bool
+) -> Iterator[tuple[int, list[Row]]]:
+    """Yield the index and the samples of each `chosen` row. A sample also has that `row`, and its `part` of the row."""
     left_out = preprocessor.left_out
     is_empty = True
     readability = ReadabilityCheck(preprocessor.processor, data.used_columns())
-    for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
+    for index, row in _read_rows(data, chosen, preprocessor.note):
         try:
             with pretrained.library_errors("preprocess it"):
                 samples = list(preprocessor.encode(row))
         except HydraError as error:
             # One contributor must not stop every job on a dataset. If most rows fail, the model is at fault.
-            if data.lineage.origin_of(index) and len(left_out) < count // 2:
+            if data.lineage.origin_of(index) and len(left_out) < len(chosen) // 2:
                 left_out[index] = error.what
                 continue
             remedy = error.remedy or "correct or remove the row"
@@ -202,8 +223,8 @@ def _encode_rows(
             is_empty = False
             readability.add(index, row, samples)
             numbered = [sample | {"row": float(index), "part": float(part)} for part, sample in enumerate(samples)]
-            yield EncodedRow(numbered, preprocessor.fingerprints(samples), group_of(index))
-    readability.conclude(preprocessor.note)
+            yield index, numbered
+    readability.conclude(preprocessor.note, only_warns=may_be_unreadable)
     if left_out:
         first = min(left_out)
         preprocessor.note(
@@ -216,14 +237,16 @@ def _encode_rows(
         raise InvalidRequestError(f"no row can be trained on: {', '.join(preprocessor.changes)}")
 
 
-def _random_rows(data: sharded.DatasetReader, count: int, seed: int, note: Note) -> Iterator[tuple[int, Row]]:
-    chosen = np.arange(count)
-    if count < len(data):
-        note(f"the job is shorter than one epoch: using a random {count:,} of the {len(data):,} rows")
-        order = Sampler(seed, len(data))
-        for part in np.array_split(chosen, count // 65_536 + 1):
-            part[:] = order.permute(part)
-        chosen.sort()
+def _choose_training_rows(available: Indices, count: int, options: TrainingOptions, note: Note) -> Indices:
+    """Return a random `count` of the `available` rows."""
+    if count == len(available):
+        return available
+    note(f"the job is shorter than one epoch: using a random {count:,} of the {len(available):,} training rows")
+    return available[Sampler(options.seed, len(available)).permute(np.arange(count))]
+
+
+def _read_rows(data: sharded.DatasetReader, chosen: Indices, note: Note) -> Iterator[tuple[int, Row]]:
+    count = len(chosen)
     reported = time.monotonic()
     for start in range(0, count, _READ_ROWS):
         indices = chosen[start : start + _READ_ROWS].tolist()

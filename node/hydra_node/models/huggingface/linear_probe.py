@@ -37,10 +37,11 @@ class LinearLayer(NamedTuple):
 
 
 class LinearProbe(NamedTuple):
-    """A logistic regression, and its cross-validated `loss` in nats."""
+    """A logistic regression, its cross-validated `loss` in nats, and the `inverse_penalty` that gave that loss."""
 
     layer: LinearLayer
     loss: float
+    inverse_penalty: float
 
 
 def fit_probe(features: Floats, labels: Indices, draws: Indices, classes: int) -> LinearProbe:
@@ -59,13 +60,13 @@ def fit_probe(features: Floats, labels: Indices, draws: Indices, classes: int) -
 
     def held_out_loss(fold: Indices, inverse_penalty: float) -> float:
         rest = np.setdiff1d(shuffled, fold)
-        layer = _fit_logistic(features[rest], labels[rest], weights[rest], classes, inverse_penalty)
+        layer = fit_logistic(features[rest], labels[rest], weights[rest], classes, inverse_penalty)
         losses = -log_softmax(layer.logits(features[fold]), axis=1)[np.arange(len(fold)), labels[fold]]
         return float(np.average(losses, weights=weights[fold]))
 
     losses = {each: float(np.mean([held_out_loss(fold, each) for fold in folds])) for each in INVERSE_PENALTIES}
     best = min(losses, key=losses.__getitem__)
-    return LinearProbe(_fit_logistic(features, labels, weights, classes, best), losses[best])
+    return LinearProbe(fit_logistic(features, labels, weights, classes, best), losses[best], best)
 
 
 def imitate(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
@@ -116,9 +117,10 @@ def extend(
     return LinearLayer(np.vstack([known.weight, mean.weight + weight]), np.append(known.bias, mean.bias + bias))
 
 
-def _fit_logistic(
+def fit_logistic(
     features: Floats, labels: Indices, weights: Floats, classes: int, inverse_penalty: float
 ) -> LinearLayer:
+    """Fit a logistic regression with a given penalty. `weights` (N,) have a mean of 1; see `fit_probe` for the rest."""
     center = features.mean(axis=0)
     scale = np.sqrt(features.var(axis=0).sum()) or 1.0
     # One faint, average sample of every class gives a finite, low score to the classes that do not occur.

@@ -1,7 +1,7 @@
 """Start a classifier from the best that is free: an output layer that is fitted on the frozen model's features.
 
 A random output layer takes most of a short job to learn, and meanwhile its gradients distort the pretrained features
-(Kumar et al. 2022, arXiv 2202.10054). The same pass over the data gives the baseline that the plan shows.
+(Kumar et al. 2022, arXiv 2202.10054). The same pass over the data gives the embeddings for the baseline.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ from hydra_node.compute.fidelity import eager
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
 from hydra_node.models.buckets import MAX_TOKENS, MIN_LENGTH
-from hydra_node.models.draft import Draft, count_trainable
+from hydra_node.models.draft import Draft, FrozenEmbeddings, count_trainable
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.linear_probe import (
     FOLDS,
@@ -36,7 +36,6 @@ from hydra_node.models.huggingface.linear_probe import (
     imitate,
 )
 from hydra_node.models.options import Note
-from hydra_node.models.preview import Preview, score_preview
 
 MAX_FITTED, MAX_SCORED = 4096, 1000  # samples
 MAX_OPERATIONS = 10**13
@@ -65,15 +64,10 @@ class FrozenOutputs(NamedTuple):
     labels: Indices
 
 
-class WarmStart(NamedTuple):
-    """Whether a model's output layer `is_fitted`, and the `preview` if samples are held out."""
-
-    is_fitted: bool = False
-    preview: Preview | None = None
-
-
-def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, inherited: int) -> WarmStart:
-    """Fit a classifier's new outputs in place, and score it beside a baseline. Only training samples are fitted.
+def warm_start(
+    model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, inherited: int
+) -> FrozenEmbeddings | None:
+    """Fit a classifier's new outputs in place, on training samples only.
 
     Args:
         model: The transformers model inside `drafted.module`.
@@ -81,15 +75,19 @@ def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: No
         data: The draft's stored samples.
         note: Receives progress, and the reason if nothing is fitted.
         inherited: The number of leading outputs that an earlier training has fitted. They stay as they are.
+
+    Returns:
+        The embeddings of the fitted samples and of the validation samples, with their positions in `data` as `rows`.
+        None if the model or the data allows no fit.
     """
     try:
-        return _fit_and_score(model, drafted, data, note, inherited)
+        return _fit(model, drafted, data, note, inherited)
     except _CannotFitError as error:
-        note(f"no baseline is fitted: {error}")
-        return WarmStart()
+        note(f"the output layer is not fitted before training: {error}")
+        return None
 
 
-def _fit_and_score(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, inherited: int) -> WarmStart:
+def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, inherited: int) -> FrozenEmbeddings:
     samples = LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
     training_rows, draws, validation_rows = _choose_rows(drafted, len(data), _affordable(model, drafted, samples))
     classes = model.config.num_labels
@@ -112,15 +110,11 @@ def _fit_and_score(model: Any, drafted: Draft, data: sharded.DatasetReader, note
         elif inherited < classes:
             known = _first_outputs(layer, inherited)
             _assign(layer, extend(known, train.features, train.labels, draws, classes, has_bias=layer.bias is not None))
-    if not len(validation_rows):
-        return WarmStart(is_fitted=True)
-
-    held_out = _run_frozen(model, drafted, samples, validation_rows, note)
-    start_logits = layer(torch.from_numpy(held_out.features)).detach().numpy()
-    baseline_classes = baseline.layer.logits(held_out.embeddings).argmax(axis=1)
-    method = "logistic regression on the model's mean embedding"
-    preview = score_preview(held_out.labels, start_logits, baseline_classes, method, len(training_rows))
-    return WarmStart(is_fitted=True, preview=preview)
+    embeddings = [train.embeddings]
+    if len(validation_rows):
+        embeddings.append(_run_frozen(model, drafted, samples, validation_rows, note).embeddings)
+    rows = np.concatenate([training_rows, validation_rows])
+    return FrozenEmbeddings(rows, np.concatenate(embeddings), baseline.inverse_penalty)
 
 
 def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices, note: Note) -> FrozenOutputs:
@@ -217,7 +211,7 @@ def _forward(model: Any, drafted: Draft, samples: Samples) -> FrozenOutputs:
         drafted.loss(model, batch)
 
     features = _select_features(seen)
-    embeddings = _average_positions(seen.get("hidden", features), samples.lengths)
+    embeddings = average_positions(seen.get("hidden", features), samples.lengths)
     # Copies, because a view of one token would keep the hidden states of all.
     return FrozenOutputs(embeddings.numpy().copy(), features.numpy().copy(), batch["label"].numpy())
 
@@ -234,7 +228,7 @@ def _select_features(seen: Mapping[str, Tensor]) -> Tensor:
     raise _CannotFitError("the model's scores are not those of its last linear layer")
 
 
-def _average_positions(hidden: Tensor, lengths: Indices | None) -> Tensor:
+def average_positions(hidden: Tensor, lengths: Indices | None) -> Tensor:
     """Reduce hidden states of shape (B, tokens, width) or (B, width, ...) to (B, width), without the padding."""
     if hidden.dim() != 3:
         return hidden.reshape(*hidden.shape[:2], -1).mean(dim=2)

@@ -1,4 +1,4 @@
-"""Fit gradient-boosted trees to a table, as a baseline and to learn which columns and thresholds matter."""
+"""Fit gradient-boosted trees to a table, to learn which columns and thresholds matter."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -17,7 +17,7 @@ _MIN_LEAF_ROWS = 20
 _MAX_CATEGORIES = 255
 
 # Work is counted and not timed, so that equal requests give equal plans. Its unit is one row of one column in one tree.
-_MAX_WORK = 600_000_000  # about three seconds of one core
+MAX_WORK = 600_000_000  # about three seconds of one core
 _WORK_PER_LEAF = 20_000
 _WORK_PER_HISTOGRAM = 1000
 
@@ -76,17 +76,6 @@ class BoostedTrees:
     estimator: Any
     columns: TreeColumns
 
-    def predict(self, features: Features) -> NDArray[Any]:
-        """Return the class or the number for each row of `features`."""
-        return np.asarray(self.estimator.predict(self.columns.read(features)))
-
-    def describe(self) -> str:
-        """Name the method, and say if it was cut short."""
-        rounds = self.estimator.n_iter_
-        if rounds < FULL_ROUNDS:
-            return f"gradient boosting ({rounds} of its usual {FULL_ROUNDS} rounds)"
-        return "gradient boosting"
-
     def estimate_signal(self, features: Features, labels: NDArray[Any]) -> float:
         """Return about 0 if the rows that the trees were fitted on are all noise, and up to 1 if they reward training.
 
@@ -124,8 +113,15 @@ class BoostedTrees:
         return self.columns.spread(by_column), by_threshold
 
 
-def fit_trees(features: Features, labels: NDArray[Any], columns: TreeColumns) -> BoostedTrees | None:
-    """Fit as many rounds of boosting as take a few seconds. Labels are integers for classes, and floats otherwise.
+def fit_trees(
+    features: Features,
+    labels: NDArray[Any],
+    columns: TreeColumns,
+    *,
+    max_work: int = MAX_WORK,
+    max_leaves: int = _MAX_LEAVES,
+) -> BoostedTrees | None:
+    """Fit as many rounds of boosting as `max_work` allows. Labels are integers for classes, and floats otherwise.
 
     Returns:
         None if all labels are equal, or if the table has so many columns and classes that one round takes too long.
@@ -137,15 +133,17 @@ def fit_trees(features: Features, labels: NDArray[Any], columns: TreeColumns) ->
     is_regression = labels.dtype.kind == "f"
     distinct_labels = len(np.unique(labels))
     trees_per_round = 1 if is_regression or distinct_labels == 2 else distinct_labels
-    leaves = min(_MAX_LEAVES, 1 + len(labels) // _MIN_LEAF_ROWS)
+    max_leaves = min(max_leaves, _MAX_LEAVES)
+    leaves = min(max_leaves, 1 + len(labels) // _MIN_LEAF_ROWS)
     work_per_tree = len(labels) * len(columns) + leaves * (_WORK_PER_LEAF + _WORK_PER_HISTOGRAM * len(columns))
-    rounds = min(FULL_ROUNDS, _MAX_WORK // (trees_per_round * work_per_tree))
+    rounds = min(FULL_ROUNDS, max_work // (trees_per_round * work_per_tree))
     if distinct_labels < 2 or not rounds:
         return None
 
     estimator_type = HistGradientBoostingRegressor if is_regression else HistGradientBoostingClassifier
     estimator = estimator_type(
         max_iter=rounds,
+        max_leaf_nodes=max_leaves,
         categorical_features=np.arange(len(columns)) < len(columns.categories),
         early_stopping=False,
         random_state=0,

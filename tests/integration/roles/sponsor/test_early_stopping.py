@@ -13,7 +13,7 @@ from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, 
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.runner import local_training
 from tests.support.commands import PASSWORD, Command, client_of, started, until
 from tests.support.validator.validators import eventually

@@ -12,16 +12,16 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.evaluation import outcome_text
+from hydra_node.evaluation.comparison import measure
 from hydra_node.events import Notice
 from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.roles.sponsor.jobs import evaluation, export, trained_model
-from hydra_node.roles.sponsor.jobs.evaluate import wording
-from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
-from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
+from hydra_node.roles.sponsor.jobs import evaluating, export, trained_model
+from hydra_node.roles.sponsor.jobs.records import Holdout
 from tests.integration.roles.sponsor.test_tasks import ROWS
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.model_cards import predictions
@@ -71,7 +71,7 @@ def check(ipfs, data, test, *group_by) -> list[str]:
     """Return the warnings that precede the payment."""
     events = []
     holdout = Holdout(test, group_by, ReadOptions())
-    evaluation.check(ipfs, holdout, dataset=store(ipfs, data), sources=[data], report=events.append)
+    evaluating.check(ipfs, holdout, dataset=store(ipfs, data), sources=[data], report=events.append)
     return [each.message for each in events if isinstance(each, Notice)]
 
 
@@ -119,9 +119,9 @@ def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
     assert (before.worst.name, before.wants, after.wants) == ("label=ant", ["label=ant"], [])
     verdicts = {each.name: each.change.verdict for each in after.slices}
     assert (verdicts["label=ant"], verdicts["label=cat"]) == ("better", "within chance")
-    assert "better: label=ant;" in wording.for_terminal(after)
+    assert "better: label=ant;" in outcome_text.for_terminal(after)
 
-    export.write_folder(ipfs, second, Path("out"), wording.for_card(after))
+    export.write_folder(ipfs, second, Path("out"), outcome_text.for_card(after))
     assert predictions(Path("out"), rows) == [row["label"] for row in rows]
     assert "| label=ant | 20 | 100.0% | 83.9% to 100.0% | 0.0% |" in Path("out/README.md").read_text()
 
@@ -147,9 +147,9 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
     [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()), print)
     found = [scores(outcome)[f"dialect={name}"] for name in ("plain", "slang", "(missing)")]
     assert found == [(20, 1), (10, 0), (1, 0)]
-    assert wording.campaign_options(outcome) == "--want label=good --instructions 'Most needed: dialect=slang'"
-    assert 'balance-by = ["dialect"' in wording.job_options(outcome)
-    assert "--want" not in wording.for_card(outcome)
+    assert outcome_text.campaign_options(outcome) == "--want label=good --instructions 'Most needed: dialect=slang'"
+    assert 'balance-by = ["dialect"' in outcome_text.job_options(outcome)
+    assert "--want" not in outcome_text.for_card(outcome)
 
 
 @pytest.mark.slow
@@ -166,7 +166,7 @@ def test_a_weak_group_that_the_training_data_names_is_wanted(ipfs):
     rows = taught + [{"text": "bad", "label": "good", "dialect": "slang"}] * 10
     [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()), print)
     assert "dialect=slang" in outcome.wants[0]
-    assert "--instructions" not in wording.campaign_options(outcome)
+    assert "--instructions" not in outcome_text.campaign_options(outcome)
 
 
 @pytest.mark.slow

@@ -6,12 +6,12 @@ import pytest
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.evaluation import groups, records, statistics, wanted
+from hydra_node.evaluation.holdout import HoldoutRows
+from hydra_node.evaluation.results import BaselineComparison, Estimate, Metric, Outcome
 from hydra_node.protocol.campaigns.reading import infer_columns, to_items
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
-from hydra_node.roles.sponsor.jobs.evaluate import groups, records, statistics, wanted, wording
-from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows
-from hydra_node.roles.sponsor.jobs.evaluate.results import BaselineComparison, Estimate, Metric, Outcome
 from tests.support.ipfs.datasets import create, write_files
 
 
@@ -90,7 +90,7 @@ def test_every_suggested_want_selects_exactly_its_rows_in_a_campaign(tmp_path, d
 
 def test_a_card_renders_no_markup_of_a_class():
     overall, *slices = summarize(["<img src=x>|\n# a"] * 10, [1] * 10)
-    card = wording.for_card(Outcome(job=1, test="t", metric=Metric.ACCURACY, overall=overall, slices=slices))
+    card = outcome_text.for_card(Outcome(job=1, test="t", metric=Metric.ACCURACY, overall=overall, slices=slices))
     assert "=<img" not in card and "\n# a" not in card and "| 10 | 100.0% | 72.2% to 100.0% |" in card
 
 

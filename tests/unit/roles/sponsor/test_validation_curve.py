@@ -9,21 +9,21 @@ import pytest
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.errors import InvalidOptionError
-from hydra_node.protocol.jobs.head import Certification, Head
-from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
-from hydra_node.roles.sponsor.jobs.trained_model import choose_step
-from hydra_node.roles.sponsor.jobs.validation import fetching
-from hydra_node.roles.sponsor.jobs.validation.curve import (
+from hydra_node.evaluation.curve import (
     Criterion,
     CurvePoint,
     ValidationCurve,
     checkpoint_spacing,
     steps_to_drop,
 )
-from hydra_node.roles.sponsor.jobs.validation.fetching import steps_to_try
-from hydra_node.roles.sponsor.jobs.validation.folder import Chore, RunFolder
-from hydra_node.roles.sponsor.jobs.validation.tracking import should_cancel
-from hydra_node.roles.sponsor.jobs.validation.wording import describe_results
+from hydra_node.evaluation.validation_text import describe_results
+from hydra_node.protocol.jobs.head import Certification, Head
+from hydra_node.roles.sponsor.jobs.checkpoints import fetching
+from hydra_node.roles.sponsor.jobs.checkpoints.fetching import steps_to_try
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
+from hydra_node.roles.sponsor.jobs.checkpoints.tracking import should_cancel
+from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
+from hydra_node.roles.sponsor.jobs.trained_model import choose_step
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from tests.support.training.programs import digits_program, digits_spec
 

@@ -15,7 +15,6 @@ from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.models.recipe import PromptFormat
 from hydra_node.models.sample_text import mark, shorten
-from hydra_node.models.splitting import fingerprint
 
 Batch = Mapping[str, Tensor]
 
@@ -68,10 +67,6 @@ class Preprocessor(ABC):
     def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         """Like `loss`, in a form that takes less memory, if the task has one."""
         return self.loss(model, batch)
-
-    def fingerprints(self, samples: Sequence[Row]) -> list[int]:
-        """Return the `inputs` of an `EncodedRow` with these samples, by which its copies are recognized."""
-        return [fingerprint(sample["input"]) for sample in samples]
 
     def special_targets(self) -> tuple[int, ...]:
         """Return the special tokens that the samples so far teach the model to write."""

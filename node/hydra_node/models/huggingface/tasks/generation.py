@@ -2,7 +2,7 @@
 
 import itertools
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
@@ -26,7 +26,6 @@ from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
 from hydra_node.models.sample_text import describe_tokens
-from hydra_node.models.splitting import fingerprint
 
 
 class LanguageModeling(TextPreprocessor):
@@ -72,17 +71,6 @@ class LanguageModeling(TextPreprocessor):
     def describe(self, sample: Row) -> str:
         is_target = [False, *(sample["label"][1:] != IGNORE_INDEX)]  # nothing predicts the first token
         return describe_tokens(self.processor, sample["input"].tolist(), is_target)
-
-    def fingerprints(self, samples: Sequence[Row]) -> list[int]:
-        """Return those of a text's windows, or else those of the prompts, beginning with the last response's."""
-        if self._is_plain_text:
-            return super().fingerprints(samples)
-        prompts = []
-        for sample in samples:
-            is_target = np.not_equal(sample["label"], IGNORE_INDEX)
-            starts = 1 + np.flatnonzero(is_target[1:] & ~is_target[:-1])
-            prompts += [fingerprint(sample["input"][:start]) for start in starts]
-        return prompts[::-1] or super().fingerprints(samples)
 
     def special_targets(self) -> tuple[int, ...]:
         return tuple(sorted(token for token, _ in self._marker_targets.most_common(MAX_TRAINED_TOKENS)))

@@ -49,8 +49,8 @@ class ReadabilityCheck:
                 self._example = self._example or f"row {index + 1:,}, column {column.name!r} ({shorten(text, 40)})"
                 return
 
-    def conclude(self, note: Note) -> None:
-        """Warn of a few stray rows, and raise InvalidRequestError if there are more."""
+    def conclude(self, note: Note, *, only_warns: bool = False) -> None:
+        """Warn of a few stray rows, and raise InvalidRequestError if there are more, unless the check `only_warns`."""
         if not self._unreadable:
             return
         finding = (
@@ -64,6 +64,9 @@ class ReadabilityCheck:
         models = f"--model {MULTILINGUAL_DECODER}, which reads every script"
         if any(column.role == "label" for column in self.columns):
             models = f"--model {MULTILINGUAL_ENCODER} or the larger {models}"
+        if only_warns:
+            note(f"WARNING: {finding}; character n-grams will probably do better, or else {models}")
+            return
         raise InvalidRequestError(
             finding, remedy=f"remove those rows, or choose a multilingual model, such as {models}"
         )

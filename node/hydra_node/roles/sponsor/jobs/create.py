@@ -21,9 +21,9 @@ from hydra_node.roles.participant.datasets import reachable_chain
 from hydra_node.roles.participant.listing import title_file
 from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
-from hydra_node.roles.sponsor.jobs import evaluation, summary
+from hydra_node.roles.sponsor.jobs import evaluating, records, summary
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
-from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.follow import follow, open_job, resume
 from hydra_node.roles.sponsor.jobs.inputs import (
     JobInputs,
@@ -38,14 +38,15 @@ from hydra_node.roles.sponsor.jobs.inputs import (
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
-from hydra_node.roles.sponsor.jobs.validation.own_job import OwnJob, save_own_job
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
 from hydra_node.system.options import require_type
 from hydra_node.system.terminal import pluralize
+
+_NO_PART_OF_THE_JOB = {"test": None, "group_by": (), "early_stopping": True, "details": False}
+"""The fields of a request that must not escrow a second reward when they change, with their defaults."""
 
 
 def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path | None = None) -> int:
@@ -74,7 +75,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
         else:
             planned = _plan(session, request, inputs, store, chain)
             traced = {"model": planned.spec.program, "data": planned.spec.dataset, "loss": None}
-            key = request_key(request, chain.currency, early_stopping=False, **traced)
+            key = request_key(request, chain.currency, **_NO_PART_OF_THE_JOB, **traced)
         number = resume_opening(session, key)
 
         if number is None:
@@ -92,8 +93,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             copy_inputs(planned.spec, store, WalletNode(session).block_store())
             if inputs.holdout:
                 records.save_holdout(session.config.home, planned.spec.digest(), inputs.holdout)
-            own = OwnJob(planned.preview, planned.validation)
-            save_own_job(session.config.home, planned.spec.digest(), own)
+            records.save_own_job(session.config.home, planned.spec.digest(), planned.validation)
             escrow = partial(_escrow_and_follow, session, planned, price, key, request=request, delivery=delivery)
 
     # 4. Escrow the reward. Stay until validators hold the inputs or, with `wait`, until the job has ended.
@@ -102,7 +102,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     else:
         warn_of_later_withdrawals(session, inputs, number)
         if inputs.holdout:
-            evaluation.remember(session, number, inputs.holdout)
+            evaluating.remember(session, number, inputs.holdout)
         _set_early_stopping(session, number, request)
         session.run(partial(resume, session, number=number, delivery=delivery))
     return number
@@ -115,9 +115,11 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
     with temporary_store() as store:
         planned = _plan(session, request, inputs, store, chain)
     if chain is None:
-        return summary.show_unpriced(planned, session.report, "join a network for a price, or use --local for free")
+        return summary.show_unpriced(
+            request, planned, session.report, "join a network for a price, or use --local for free"
+        )
     if request.reward == "" and chain.deployment.chain_id not in LOCAL_CHAINS:
-        return summary.show_unpriced(planned, session.report, "pass --reward")
+        return summary.show_unpriced(request, planned, session.report, "pass --reward")
     return _review(session, request, planned, quote(chain, request, planned))
 
 
@@ -128,8 +130,7 @@ def job_key(request: JobRequest, currency: Currency, sources: list[str | Frame])
     """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
     inputs = ("data",) if str(request.model) in MODEL_KEYWORDS else ("model", "data")
-    # The test set and early stopping are no part of the job, so changing them must not escrow a second reward.
-    return request_key(request, currency, *inputs, data=sources, test=None, group_by=(), early_stopping=False)
+    return request_key(request, currency, *inputs, data=sources, **_NO_PART_OF_THE_JOB)
 
 
 def _plan(

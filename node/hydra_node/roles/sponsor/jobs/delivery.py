@@ -7,8 +7,8 @@ from pathlib import Path
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, ModelExported, Note
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs import evaluation, export
-from hydra_node.roles.sponsor.jobs.evaluate import records
+from hydra_node.roles.sponsor.jobs import evaluating, export, records
+from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.session import Session
 
@@ -38,19 +38,22 @@ class ModelDelivery:
     async def _deliver(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Evaluate first, so that the card has the results. Raises like `find_model`."""
         session = self.session
-        holdout = await asyncio.to_thread(evaluation.remembered, session, number)
+        holdout = await asyncio.to_thread(evaluating.remembered, session, number)
         if not (holdout or self.out):
             return
         report(Busy("waiting for the model"))
         trained = await find_model(session.reader, ipfs, session.config.home, number)
-        is_evaluated = records.load_outcome(session.config.home, str(trained.checkpoint)) is not None
-        if holdout and (self.has_new_test or not is_evaluated):
-            await evaluation.evaluate_as_requested(session, ipfs, trained, holdout, report)
-        if self.out:
-            self._exported = await export.export_found(session, ipfs, trained, self.out, report)
-            self._card = _read_card(self.out)
-            if not trained.is_final:
-                report(Note("you can use the model now; this command stays only for the settlement and the refund"))
+        home = session.config.home
+        wants_trained = self.out is not None and export.is_weights_file(self.out)
+        with open_candidates(ipfs, trained, home, wants_trained=wants_trained) as candidates:
+            is_evaluated = records.load_outcome(home, str(trained.checkpoint)) is not None
+            if holdout and (self.has_new_test or not is_evaluated):
+                await evaluating.evaluate_as_requested(session, candidates, holdout, report)
+            if self.out:
+                self._exported = await export.export_found(session, candidates, self.out, report)
+                self._card = _read_card(self.out)
+        if self.out and not trained.is_final:
+            report(Note("you can use the model now; this command stays only for the settlement and the refund"))
 
     async def conclude(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Once the job has ended, deliver unless that is done, and put the audit's result into an early card."""

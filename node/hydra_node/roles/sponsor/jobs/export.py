@@ -1,35 +1,38 @@
-"""Save a trained model as a folder with a model card, or as one file of weights."""
+"""Save a job's model as a folder with a model card, or as one file of weights."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from hydra_node.chain.enums import Kind
-from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import open_program
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
+from hydra_node.evaluation import outcome_text
+from hydra_node.evaluation.results import Assessment, Outcome
+from hydra_node.evaluation.validation_text import describe_examples, describe_results
 from hydra_node.events import Busy, Listener, ModelExported
 from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
+from hydra_node.models.exported.free_model import FreeModel
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
-from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.sponsor.jobs.evaluate import records, wording
-from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
+from hydra_node.roles.sponsor.jobs import records
+from hydra_node.roles.sponsor.jobs.candidates import Candidates, open_candidates
 from hydra_node.roles.sponsor.jobs.model_card import render_card
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, find_model, read_trained
-from hydra_node.roles.sponsor.jobs.validation.wording import describe_results
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
-from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
     from torch import nn
@@ -37,72 +40,87 @@ if TYPE_CHECKING:
 CARD_FILE = "README.md"
 
 
-async def write_model(ipfs: IpfsClient, trained: TrainedModel, path: Path, outcome: Outcome | None) -> None:
-    """Atomically create a .safetensors file, or else a folder whose card has these results."""
+async def write_model(candidates: Candidates, path: Path, outcome: Outcome | None) -> None:
+    """Atomically create a .safetensors file with the trained weights, or else a folder with the chosen model."""
     with atomic_create(path) as temporary:
-        if path.suffix == ".safetensors":
-            await asyncio.to_thread(write_file, ipfs, trained, temporary)
+        if is_weights_file(path):
+            await asyncio.to_thread(lambda: shutil.copyfile(candidates.trained_folder / WEIGHTS_FILE, temporary))
         else:
-            await asyncio.to_thread(write_folder, ipfs, trained, temporary, wording.for_card(outcome))
+            await asyncio.to_thread(write_folder, candidates, temporary, outcome)
 
 
-def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> None:
-    """Write only the weights, as one safetensors file. Blocking."""
-    with filesystem.scratch_folder(".hydra-", file.parent) as folder:
-        program = open_program(ipfs, trained.spec)
-        save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
-        filesystem.replace(folder / WEIGHTS_FILE, file)
+def is_weights_file(path: Path) -> bool:
+    """Return whether an export to `path` is only the trained model's weights, instead of a folder."""
+    return path.suffix == ".safetensors"
 
 
-def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_results: str = "") -> None:
-    """Write the model, its card and its script into a new folder, without running the model. Blocking.
+def write_folder(candidates: Candidates, folder: Path, outcome: Outcome | None = None) -> None:
+    """Create a folder with the model that a job exports, its card and its script. Blocking.
 
     Args:
-        ipfs: Provides the job's files.
-        trained: The result of `find_model`.
+        candidates: The job's models. The chosen one is moved into the new folder, so this must be their last use.
         folder: The folder to create.
-        test_results: A further section of the card, in Markdown.
+        outcome: The model's results on a test set, for the card.
 
     Raises:
         StorageError: No peer provides the weights or the checkpoint.
         InsufficientMemoryError: The model does not fit in memory.
     """
-    program = open_program(ipfs, trained.spec)
-    card = _card(program, trained, test_results)
-    folder.mkdir()
-    save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
-    recipe = read_recipe(program)
-    write_script(folder, recipe)
+    trained = candidates.trained
+    recipe = candidates.recipe
+    card = _card(candidates, outcome)
+    shutil.move(candidates.chosen_folder, folder)
+    free_model = FreeModel.read(folder)
+    write_script(folder, recipe, free_model.method if free_model else None)
     if isinstance(recipe, NetworkRecipe):
-        from hydra_node.models.exported.onnx_model import write_onnx  # the base installation lacks onnx
+        from hydra_node.models.exported import onnx_model  # the base installation lacks onnx
 
-        write_onnx(folder)
+        if free_model:
+            onnx_model.write_free_onnx(folder, recipe, free_model)
+        else:
+            onnx_model.write_onnx(folder)
     (folder / CARD_FILE).write_bytes(card)
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:
-        (folder / "metrics.json").write_text(json.dumps(trained.metrics, indent=2), encoding="utf-8", newline="\n")
+        figures = {**trained.metrics, "assessment": _to_json(candidates.assessment)}
+        (folder / "metrics.json").write_text(json.dumps(figures, indent=2), encoding="utf-8", newline="\n")
 
 
-def _card(program: Program, trained: TrainedModel, test_results: str) -> bytes:
-    has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
-    card = render_card(trained, read_recipe(program), has_8_bits=has_8_bits, test_results=test_results)
+def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
+    """Return an assessment as JSON values, without the examples that quote the data."""
+    return dict(msgspec.to_builtins(msgspec.structs.replace(assessment, examples=[]))) if assessment else None
+
+
+def _card(candidates: Candidates, outcome: Outcome | None) -> bytes:
+    has_8_bits = Encoding.INT8 in candidates.program.manifest.encodings.values()
+    test_results = outcome_text.for_card(outcome)
+    card = render_card(
+        candidates.trained, candidates.recipe, candidates.assessment, has_8_bits=has_8_bits, test_results=test_results
+    )
     return card.encode()
 
 
-def describe_export(trained: TrainedModel, path: Path, *further: str) -> ModelExported:
+def describe_export(trained: TrainedModel, assessment: Assessment | None, path: Path, *further: str) -> ModelExported:
     """Return the event that says what was saved and how good it is, with `further` lines."""
     checkpoint = str(trained.checkpoint)
     origin = f"job {trained.job_id}" if trained.job_id else "this run"
     steps = f"step {trained.step:,} of {trained.spec.steps * trained.spec.inner_steps:,}"
     caveat = "" if trained.is_final else " (not final)"
     headline = f"{path}: the model of {origin} at {steps}{caveat}, {checkpoint}"
-    lines = [headline, *describe_results(trained.curve, checkpoint), *further]
+    if assessment and assessment.exports_baseline:
+        headline = f"{path}: the free model of {origin}, fitted on all rows"
+        option = f"job export {trained.job_id} --step {trained.step}" if trained.job_id else "job create with --model"
+        further = (*further, f"to get the trained model instead, run {option}")
+    lines = [
+        *describe_examples(assessment),
+        headline,
+        *describe_results(trained.curve, checkpoint, assessment),
+        *further,
+    ]
     if (path / SCRIPT_FILE).exists():
         lines.append(f"to try the model, run: {script_command(path)}")
-    text = "\n".join(lines)
-    return ModelExported(
-        text, checkpoint, str(path), trained.metrics, trained.step, trained.is_final, job=trained.job_id
-    )
+    figures = (trained.metrics, trained.step, trained.is_final, _to_json(assessment))
+    return ModelExported("\n".join(lines), checkpoint, str(path), *figures, job=trained.job_id)
 
 
 def check_destination(path: Path) -> None:
@@ -113,7 +131,7 @@ def check_destination(path: Path) -> None:
 
 
 def export_model(session: Session, number: int, path: Path, step: int | None = None) -> ModelExported:
-    """Save a job's best checkpoint, or the one after `step` optimizer steps. See `Job.export`."""
+    """Save a job's best model, or its checkpoint after `step` optimizer steps. See `Job.export`."""
     check_destination(path)
     client = session.reader
     require_job(client, number, Kind.TRAINING)
@@ -122,41 +140,47 @@ def export_model(session: Session, number: int, path: Path, step: int | None = N
         report(Busy("waiting for the model"))
         async with WalletNode(session).guest(client) as host:
             trained = await find_model(client, host.ipfs, session.config.home, number, step)
-            return await export_found(session, host.ipfs, trained, path, report)
+            wants_trained = step is not None or is_weights_file(path)
+            with open_candidates(host.ipfs, trained, session.config.home, wants_trained=wants_trained) as candidates:
+                return await export_found(session, candidates, path, report)
 
     return session.run(download)
 
 
-async def export_found(
-    session: Session, ipfs: IpfsClient, trained: TrainedModel, path: Path, report: Listener
-) -> ModelExported:
-    """Save a result of `find_model`, with its latest results on a test set, and report that."""
+async def export_found(session: Session, candidates: Candidates, path: Path, report: Listener) -> ModelExported:
+    """Save the model of a paid job, with its latest results on a test set, and report that."""
+    trained = candidates.trained
     number = trained.job_id
     assert number is not None
     home = session.config.home
-    outcome = records.load_outcome(home, str(trained.checkpoint))
     with settlements.fetching_result(session.reader.history, number, f"the model of job {number}"):
-        await write_model(ipfs, trained, path, outcome)
+        outcome = await asyncio.to_thread(load_outcome, home, candidates)
+        await write_model(candidates, path, outcome)
 
     lines = []
-    has_card = path.suffix != ".safetensors"
-    is_default = trained.curve.best is None or trained.step == trained.curve.best.step  # which `job evaluate` takes
+    is_default = not candidates.wants_trained  # which `job evaluate` takes
     if outcome:
-        lines.append(wording.headline(outcome))
-    elif is_default and has_card and records.load_holdout(home, trained.spec.digest()):
+        lines.append(outcome_text.headline(outcome))
+    elif is_default and records.load_holdout(home, trained.spec.digest()):
         lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
     elif trained.spec.validation_split and not trained.metrics:
         lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
-    exported = describe_export(trained, path, *lines)
+    exported = describe_export(trained, candidates.assessment, path, *lines)
     report(exported)
     return exported
 
 
+def load_outcome(home: Path, candidates: Candidates) -> Outcome | None:
+    """Return the latest results on a test set of the model that a job exports, and not of its alternative. Blocking."""
+    is_free_model = candidates.exports_baseline
+    outcome = records.load_outcome(home, str(candidates.trained.checkpoint))
+    return outcome if outcome and outcome.is_free_model == is_free_model else None
+
+
 def rewrite_card(home: Path, ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
     """Replace the card in an earlier export of the same checkpoint. Blocking."""
-    test_results = wording.for_card(records.load_outcome(home, str(trained.checkpoint)))
-    with atomic_write(folder / CARD_FILE) as file:
-        file.write(_card(open_program(ipfs, trained.spec), trained, test_results))
+    with open_candidates(ipfs, trained, home) as candidates, atomic_write(folder / CARD_FILE) as file:
+        file.write(_card(candidates, load_outcome(home, candidates)))
 
 
 def load_into(session: Session, number: int, model: nn.Module) -> None:

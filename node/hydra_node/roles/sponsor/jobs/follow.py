@@ -14,6 +14,8 @@ from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.curve import CurvePoint
+from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
 from hydra_node.events import Listener, Note, Notice, Progress, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
@@ -26,11 +28,9 @@ from hydra_node.protocol.terms import Offer, check_training
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.sponsor.escrow import collect_refund, describe_notice, resumable, serve_inputs
+from hydra_node.roles.sponsor.jobs.checkpoints.tracking import POLL_SECONDS, CurveTracker
 from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.progress import JobProgress
-from hydra_node.roles.sponsor.jobs.validation.curve import CurvePoint
-from hydra_node.roles.sponsor.jobs.validation.tracking import POLL_SECONDS, CurveTracker
-from hydra_node.roles.sponsor.jobs.validation.wording import NO_IMPROVEMENT, announce
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 

@@ -7,7 +7,7 @@ reach, and are copied to the node only for a confirmed job.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from functools import partial
 from os import PathLike
 from pathlib import Path
@@ -20,6 +20,7 @@ from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
+from hydra_node.evaluation.holdout import Holdout
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -31,8 +32,6 @@ from hydra_node.p2p.host import Host
 from hydra_node.roles.participant.datasets import current_dataset, reachable_chain
 from hydra_node.roles.participant.withdrawals import CurrentDataset
 from hydra_node.roles.sponsor.campaigns import names
-from hydra_node.roles.sponsor.jobs import evaluation
-from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.export import check_destination
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.session.node import WalletNode
@@ -57,7 +56,7 @@ class JobInputs(NamedTuple):
     """
 
     sources: dict[str, str | Frame]
-    holdout: records.Holdout | None
+    holdout: Holdout | None
     trainers: list[str]
     datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
 
@@ -90,8 +89,21 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     if request.test is not None:
         # The other options choose the training data's columns. One that is dropped there may define the groups here.
         options = ReadOptions(encoding=request.columns.encoding, skip_unlabeled=request.columns.skip_unlabeled)
-        holdout = evaluation.locate(session, request.test, request.group_by, options)
+        holdout = locate_holdout(session, request.test, request.group_by, options)
     return JobInputs(sources, holdout, trainers, datasets)
+
+
+def locate_holdout(session: Session, test: names.Source, group_by: Sequence[str], options: ReadOptions) -> Holdout:
+    """Describe a test set so that a later command finds it from any directory."""
+    source = names.resolve(session, test)
+    if isinstance(source, str) and (path := Path(source).expanduser()).exists():
+        source = str(path.absolute())
+    return Holdout(source, group_columns(group_by), options)
+
+
+def group_columns(group_by: Sequence[str]) -> tuple[str, ...]:
+    """Return the names of the columns to group by. A single text is one name, although it is a sequence too."""
+    return (group_by,) if isinstance(group_by, str) else tuple(group_by)
 
 
 def confirm_data(session: Session, inputs: JobInputs) -> None:

@@ -22,11 +22,15 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.errors import HydraError
-from hydra_node.events import Busy, Evaluated, Listener, ModelExported, Note, Notice, Plan, Topic
+from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
+from hydra_node.evaluation.curve import checkpoint_spacing
+from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
+from hydra_node.events import Busy, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import DEFAULT_TRAINERS
-from hydra_node.roles.sponsor.jobs import export, summary
-from hydra_node.roles.sponsor.jobs.evaluate import wording
+from hydra_node.roles.sponsor.jobs import evaluating, export, summary
+from hydra_node.roles.sponsor.jobs.candidates import open_candidates
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.inputs import (
     JobInputs,
     check_out,
@@ -38,10 +42,6 @@ from hydra_node.roles.sponsor.jobs.inputs import (
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, choose_step, store_kept
-from hydra_node.roles.sponsor.jobs.validation.curve import checkpoint_spacing
-from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
-from hydra_node.roles.sponsor.jobs.validation.scoring import CheckpointScorer
-from hydra_node.roles.sponsor.jobs.validation.wording import NO_IMPROVEMENT, announce
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.local_training import train_alone
 from hydra_node.runner.stoppable import run_stoppable
@@ -63,7 +63,7 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
         async def work(report: Listener) -> Plan:
             async with open_store(session, inputs, store) as ipfs:
                 return summary.show_local(
-                    await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False), report
+                    request, await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False), report
                 )
 
         return session.run(work)
@@ -86,7 +86,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
             with _locked(folder), if_interrupted(report, hint):
                 spec = _first_spec(folder, planned.spec)
-                summary.show_local(planned._replace(spec=spec), report)
+                summary.show_local(request, planned._replace(spec=spec), report)
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
                 exported = await _measure_and_export(ipfs, trained, inputs, out, report)
@@ -102,18 +102,19 @@ def _train(
 ) -> TrainedModel:
     """Train in the folder `path`, measure checkpoints on the way, and return the best. Blocking."""
     spec = planned.spec
+    validation = planned.validation
     folder = RunFolder(KeptCheckpoints(path))
-    spacing = checkpoint_spacing(spec, planned.validation, stops_early=stops_early)
+    spacing = checkpoint_spacing(spec, validation.samples, stops_early=stops_early)
 
     def should_stop(model: FlatModel, state: TrainState) -> bool:
         is_last = state.step == spec.steps
-        if not planned.validation or (state.step % spacing and not is_last):
+        if not validation.samples or (state.step % spacing and not is_last):
             return False
         earlier = folder.curve()
         step = state.step * spec.inner_steps
         if earlier.points and step <= earlier.points[-1].step:  # a resumed run repeats some steps
             return stops_early and earlier.has_plateaued
-        curve = CheckpointScorer.of(ipfs, model, planned.preview).extend(earlier, state.parameters, state.step)
+        curve = CheckpointScorer.of(ipfs, model, validation.baseline).extend(earlier, state.parameters, state.step)
         if state.step and curve.best == curve.points[-1]:
             folder.checkpoints.add(state)  # before the curve names it
         folder.save_curve(curve)
@@ -123,14 +124,14 @@ def _train(
 
     last = train_alone(ipfs, spec, path, threads, report, should_stop=should_stop)
     if last.step < spec.steps:
-        report(Note(f"stopped early, {NO_IMPROVEMENT}"))
+        report(Note(f"stopped early, {NO_IMPROVEMENT}; --no-early-stopping takes all steps"))
     curve = folder.curve()
     step = choose_step(curve, [each * spec.inner_steps for each in (0, *folder.checkpoints.steps(), last.step)])
     if step == last.step * spec.inner_steps:
         checkpoint = ipfs.add(checkpoint_buffers(open_program(ipfs, spec), last.parameters, last.step))
     else:
         checkpoint = store_kept(ipfs, spec, folder, step)
-    return TrainedModel(None, spec, checkpoint, is_own=True, step=step, curve=curve)
+    return TrainedModel(None, spec, checkpoint, validation=validation, step=step, curve=curve)
 
 
 def _for_this_machine(session: Session, request: JobRequest) -> JobRequest:
@@ -181,18 +182,21 @@ async def _measure_and_export(
     ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener
 ) -> ModelExported:
     """Measure first, so that the card has the results. If that fails, a repeated run resumes after the last step."""
-    from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure  # imports torch
+    from hydra_node.evaluation.comparison import measure  # imports torch
 
     report(Busy("waiting for the model's results"))
-    outcome = None
-    if inputs.holdout:
-        # Planning has read the test set, and reported all that there is to say about it.
-        (outcome,) = await asyncio.to_thread(measure, ipfs, [trained], inputs.holdout, lambda _: None)
-        report(Evaluated(wording.for_terminal(outcome), msgspec.to_builtins(outcome)))
-
-    report(Busy("waiting for the export"))
-    await export.write_model(ipfs, trained, out, outcome)
+    with open_candidates(ipfs, trained, wants_trained=export.is_weights_file(out)) as candidates:
+        assessment = await asyncio.to_thread(lambda: candidates.assessment)
+        outcome = None
+        if inputs.holdout:
+            contenders = await asyncio.to_thread(candidates.contenders, with_alternative=True)
+            # Planning has read the test set, and reported all that there is to say about it.
+            outcomes = await asyncio.to_thread(measure, ipfs, contenders, inputs.holdout, lambda _: None)
+            evaluating.announce(outcomes, report)
+            outcome = outcomes[-1]
+        report(Busy("waiting for the export"))
+        await export.write_model(candidates, out, outcome)
     await asyncio.to_thread(_flush, out)  # the checkpoint is deleted next, and a power cut must not take both
-    exported = export.describe_export(trained, out)
+    exported = export.describe_export(trained, assessment, out)
     report(exported)
     return exported

@@ -7,14 +7,17 @@ from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
 from hydra_node.datasets.exporting import describe_consent, escape_markdown
 from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
+from hydra_node.evaluation.results import Assessment
+from hydra_node.evaluation.validation_text import describe_results, markdown_table
+from hydra_node.models.exported import free_usage
+from hydra_node.models.exported.free_model import FreeMethod
 from hydra_node.models.exported.script import SCRIPT_FILE
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.exported.usage import usage_code
-from hydra_node.models.recipe import WEIGHTS_FILE, FloatType, NetworkRecipe, Recipe, TransformersRecipe
+from hydra_node.models.recipe import WEIGHTS_FILE, FloatType, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
 from hydra_node.protocol.jobs.head import Certification
 from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
-from hydra_node.roles.sponsor.jobs.validation.wording import describe_results, markdown_table
 from hydra_node.system.terminal import pluralize
 
 _CARD = """\
@@ -32,26 +35,21 @@ tags: [hydra]
 
 ## Usage
 {usage}"""
-_METRIC_NOTES: dict[columns.LabelKind | None, str] = {
-    None: "- Loss and accuracy are per predicted token.",
-    "number": "- The loss refers to standardized labels. The error and the model's output have their original unit.",
-}
+_FACTS_OF_THE_DATA = ("Dataset CID", "Dataset license", "Input columns", "Predicted column")
 
 
-def _metrics_section(trained: TrainedModel, recipe: Recipe) -> str:
+def _metrics_section(trained: TrainedModel, assessment: Assessment | None) -> str:
     if not trained.spec.validation_split:
         return "The job had no validation split."
-    if not trained.metrics:
-        return f"The validation split was not measured: run `hydra-node job evaluate {trained.job_id} --validation`."
     checkpoint = str(trained.checkpoint)
-    lines = [f"- {line}" for line in describe_results(trained.curve, checkpoint)]
-    if isinstance(recipe, TransformersRecipe):
-        lines.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
-    elif isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
-        lines.append(_METRIC_NOTES["number"])
+    lines = [f"- {line}" for line in describe_results(trained.curve, checkpoint, assessment)]
+    if not lines:
+        return f"The validation split was not measured: run `hydra-node job evaluate {trained.job_id} --validation`."
+    lines.append("- Scores are on rows that the model has not learned from, with 95% intervals in brackets.")
     if trained.is_own:
-        lines.append("- A checkpoint that was chosen on these samples scores a little better on them than on new ones.")
-    return "\n".join([*filter(None, lines), "", markdown_table(trained.curve, checkpoint)])
+        lines.append("- A checkpoint that was chosen on these rows scores a little better on them than on new ones.")
+    marked = "" if assessment and assessment.exports_baseline else checkpoint
+    return "\n".join([*lines, "", markdown_table(trained.curve, marked)])
 
 
 def _license_header(model_license: str, terms: Sequence[DataTerms]) -> dict[str, str]:
@@ -62,8 +60,10 @@ def _license_header(model_license: str, terms: Sequence[DataTerms]) -> dict[str,
     return {"license": "other", "base_model_license": model_license}
 
 
-def _usage(recipe: Recipe) -> str:
+def _usage(recipe: Recipe, free_method: FreeMethod | None) -> str:
     from_a_shell = f"To try the model from a shell, run `python {SCRIPT_FILE}`, which holds the code below.\n\n"
+    if free_method and not isinstance(recipe, ModuleRecipe):
+        return f"{from_a_shell}```python\n{free_usage.usage_code(recipe, free_method)}\n```\n"
     if isinstance(recipe, TransformersRecipe):
         return from_a_shell + describe_usage(recipe)
     if isinstance(recipe, NetworkRecipe):
@@ -116,11 +116,20 @@ def _describe_verification(trained: TrainedModel) -> str:
 def render_card(
     trained: TrainedModel,
     recipe: Recipe,
+    assessment: Assessment | None = None,
     *,
     has_8_bits: bool = False,
     test_results: str = "",
 ) -> str:
-    """Return a model card in Markdown. `test_results` is a further section, from `wording.for_card`."""
+    """Return a model card in Markdown.
+
+    Args:
+        trained: The job's checkpoint.
+        recipe: The job's recipe.
+        assessment: The checkpoint's comparison with the baseline. If that is exported, the card describes the baseline.
+        has_8_bits: Whether the job has rounded the frozen weights to 8 bits.
+        test_results: A further section, from `outcome_text.for_card`.
+    """
     spec = trained.spec
     origin = spec.provenance
     header = _license_header(origin.model_license, origin.data_terms)
@@ -149,13 +158,25 @@ def render_card(
     if isinstance(recipe, NetworkRecipe):
         facts["Input columns"] = _describe_columns(recipe, "input")
         facts["Predicted column"] = _describe_columns(recipe, "label")
+    verification = _describe_verification(trained)
+    free_method = None
+    if assessment and assessment.baseline and assessment.exports_baseline:
+        free_method = FreeMethod(assessment.baseline.method)
+        facts = {name: value for name, value in facts.items() if name in _FACTS_OF_THE_DATA}
+        facts["Model"] = f"{free_method}, fitted with scikit-learn on the training rows and the held-out rows"
+        verification = "This model was fitted on its sponsor's own machine. It contains none of the job's training."
+        if free_method is FreeMethod.EMBEDDINGS:
+            facts["Base model"] = origin.model
+            header["pipeline_tag"] = ""  # a pipeline would not use the free model's output layer
+        else:
+            header = _license_header("", origin.data_terms)
     return _CARD.format(
         header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
         origin=f"Hydra job {trained.job_id}" if trained.job_id else "a local Hydra run",
         facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
         consent=describe_consent(origin.data_terms),
-        metrics=_metrics_section(trained, recipe),
+        metrics=_metrics_section(trained, assessment),
         test_results=test_results,
-        verification=_describe_verification(trained),
-        usage=_usage(recipe),
+        verification=verification,
+        usage=_usage(recipe, free_method),
     )

@@ -9,16 +9,21 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, cast
 
+import msgspec
+
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, TrainingSpec
+from hydra_node.datasets import sharded
+from hydra_node.evaluation.results import Validation
 from hydra_node.events import Busy, Listener, Planning
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.preview import Preview
-from hydra_node.roles.sponsor.jobs import evaluation, training_data
+from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe
+from hydra_node.roles.sponsor.jobs import evaluating, training_data
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.links import LinkKind, Links
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -26,9 +31,11 @@ from hydra_node.system import filesystem
 from hydra_node.system.allocator import collecting_rarely, release_freed_memory
 
 if TYPE_CHECKING:
+    from hydra_node.models.draft import Draft
     from hydra_node.models.gradient_check import GradientCheck
 
 DEFAULT_AUDIT_RATE = 0.05
+MAX_ASSESSED_ROWS = 10_000
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
 
@@ -43,7 +50,7 @@ class JobPlan(NamedTuple):
         is_hosted: Whether the job was planned for a network that admits only the members of a host.
         check: The result of comparing the program's gradient with PyTorch's.
         train: Number of training samples, without their repeats.
-        validation: Number of validation samples.
+        validation: The held-out rows, and the baseline with which the trained model will be compared on them.
         micro_batch: The most samples that a trainer computes at once.
         examples: A few training samples.
         samples_per_s: Throughput of one core of this machine.
@@ -52,7 +59,6 @@ class JobPlan(NamedTuple):
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
         sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
-        preview: The scores of the initial model and of a baseline, if the task has one and samples are held out.
     """
 
     spec: TrainingSpec
@@ -62,7 +68,7 @@ class JobPlan(NamedTuple):
     is_hosted: bool
     check: GradientCheck
     train: int
-    validation: int
+    validation: Validation
     micro_batch: int
     examples: Samples
     samples_per_s: float
@@ -71,7 +77,6 @@ class JobPlan(NamedTuple):
     working_bytes: int
     has_rounded_weights: bool
     sample: str
-    preview: Preview | None
 
 
 @collecting_rarely()
@@ -110,7 +115,7 @@ def plan(
     # 1. Load the model, turn the data into its samples, and choose the batch size, steps and learning rate.
     options = request.training
     if isinstance(request.model, str | Path):
-        reading = options.for_reading(replace(request.columns, keep_unused=False))
+        reading = options.for_reading(replace(request.columns, keep_unused=False, keep_speakers=True))
         if not publishes and reading.personal_data == "stop":
             reading = replace(reading, personal_data="keep")
         dataset = training_data.gather(
@@ -119,10 +124,10 @@ def plan(
         model_name = training_data.choose_model(ipfs, dataset, str(request.model), note)
         if inputs.holdout:
             sources = inputs.sources.values()
-            evaluation.check(ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
+            evaluating.check(ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
         from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
-        draft = compiler.draft_model(ipfs, model_name, dataset, options, note)
+        draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=request.model == AUTO_MODEL)
         if publishes:
             training_data.warn_of_sensitive_columns(ipfs, dataset, options.balance_by, report, is_hosted=is_hosted)
     else:
@@ -147,11 +152,12 @@ def plan(
     )
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
-        # 2. Trace the model into a program, compare that with PyTorch, and store it.
+        # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
         report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
         program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
         program_cid = ipfs.add(folder)
-        sample, preview = draft.sample, draft.preview
+        sample = draft.sample
+        prepared = _prepare_validation(ipfs, request, draft, report)
         del draft  # its weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -160,7 +166,6 @@ def plan(
         samples = open_samples(ipfs, program)
         deque(samples.scan(program.spec), maxlen=0)  # reading a sample checks it
         train, validation = samples.split(program.spec)
-        request.check_early_stopping(len(validation))
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
         speed = profiler.measure(model, train)
@@ -192,7 +197,7 @@ def plan(
             is_hosted=is_hosted,
             check=check,
             train=len(samples) - len(validation),
-            validation=len(validation),
+            validation=msgspec.structs.replace(prepared, samples=len(validation)),
             micro_batch=program.manifest.micro_batch,
             examples=train.draw_first(spec, 32),
             samples_per_s=speed,
@@ -201,8 +206,38 @@ def plan(
             working_bytes=profiler.working_bytes(model.program),
             has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
             sample=sample,
-            preview=preview,
         )
+
+
+def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft, report: Listener) -> Validation:
+    """Choose the rows on which the trained model will be assessed, and fit the baseline that it has to beat there."""
+    from hydra_node.evaluation.baseline import fit_baseline  # imports scikit-learn
+
+    split = draft.split
+    assert split is not None
+    validation = Validation(
+        dataset=draft.provenance.get("dataset", ""),
+        rows=tuple(split.validation[:MAX_ASSESSED_ROWS].tolist()),
+        share=request.training.validation_split,
+        speakers=split.speakers,
+        caveat=split.caveat,
+        # The free model ignores --balance-by, and would win on held-out rows that are not balanced either.
+        may_export_baseline=request.model == AUTO_MODEL and not request.training.balance_by,
+    )
+    if isinstance(draft.recipe, ModuleRecipe):
+        return validation
+    report(Busy("waiting for the free baseline"))
+    data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
+    fitted = fit_baseline(data, draft, draft.recipe)
+    if fitted is None:
+        return validation
+    return msgspec.structs.replace(
+        validation,
+        rows=tuple(fitted.rows[:MAX_ASSESSED_ROWS]),
+        baseline=fitted.summary,
+        baseline_predictions=tuple(fitted.predictions[:MAX_ASSESSED_ROWS]),
+        free_model=fitted.model.to_bytes(),
+    )
 
 
 def _is_batch_size_irrelevant(model: FlatModel, train: SampleSource, samples_per_s: float) -> bool:

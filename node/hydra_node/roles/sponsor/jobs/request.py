@@ -54,6 +54,7 @@ class JobRequest(Options):
     """Hub name, folder, "mlp" or "cnn". Default: by the data.
 
     "mlp" and "cnn" train from scratch. "auto" chooses "mlp" for a table, and otherwise a small pretrained model.
+    With "auto", the export is a free model, such as character n-grams, unless training does at least as well.
     A folder that a job has exported continues from that model.
     It may also be your own `nn.Module`, which is not modified. A module trains in float32 and in its current mode, and
     parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.
@@ -87,8 +88,13 @@ class JobRequest(Options):
     """License of the data, such as CC0-1.0."""
     training: TrainingOptions = field(default_factory=TrainingOptions)
     """Epochs, batch size, LoRA and the like."""
-    early_stopping: bool = False
-    """Stop once three checkpoints in a row do no better on the validation split. A paid job is then canceled."""
+    early_stopping: Annotated[bool, Flag("--early-stopping/--no-early-stopping")] = True
+    """Stop once three checkpoints in a row do no better on the held-out rows, and refund the rest. Default: on.
+
+    It has no effect without held-out rows, or with `balance_by`, since the held-out rows are not balanced.
+    """
+    details: Annotated[bool, Flag(in_file=False)] = False
+    """Show the whole plan, with its steps, traffic, audits and limits."""
     trainers: Annotated[Sequence[str], Flag("--trainer")] = ()
     """Addresses or wallet names of the only trainers that may join. The list is public and final. Default: anyone."""
     links: Literal["home", "lan"] | None = None
@@ -110,17 +116,7 @@ class JobRequest(Options):
             raise InvalidOptionError("invalid --title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
         if self.group_by and self.test is None:
             raise InvalidOptionError("--group-by has no effect without --test", remedy="remove it, or add --test")
-        if self.early_stopping and self.training.balance_by:
-            raise InvalidOptionError(
-                "--early-stopping would judge by the validation split, which --balance-by does not balance",
-                remedy="remove one of them",
-            )
         self._check_model_fits()
-
-    def check_early_stopping(self, validation_samples: int) -> None:
-        """Raise InvalidOptionError if early stopping is wanted, but has nothing to judge by."""
-        if self.early_stopping and not validation_samples:
-            raise InvalidOptionError("--early-stopping needs held-out samples", remedy="pass --validation-split 0.2")
 
     def _check_model_fits(self) -> None:
         """Raise InvalidOptionError if options for a named model and for the sponsor's own module are mixed."""

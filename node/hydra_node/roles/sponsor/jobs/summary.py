@@ -1,10 +1,11 @@
 """A plan in words and figures, as its sponsor sees it before anything is trained or paid."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from typing import Any
 
+import msgspec
 from rich.filesize import decimal
 
 from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
@@ -14,6 +15,8 @@ from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.curve import PATIENCE
+from hydra_node.evaluation.validation_text import describe_baseline, warn_of_weak_start
 from hydra_node.events import Listener, Notice, Plan
 from hydra_node.models import phones, sample_text
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
@@ -25,18 +28,22 @@ from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, SEAT_TOLERANCE
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.price import Quote, quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.roles.sponsor.jobs.validation.curve import PATIENCE
 from hydra_node.system.terminal import pluralize
 
+_MAIN_LINES = ("data", "model", "baseline", "time", "local", "cost")
+"""The labels of the lines that every plan shows. The others are shown on request, and `_RISKS` become warnings."""
+_RISKS = ("risk", "poison", "decline")
 
-def show_local(plan: JobPlan, report: Listener) -> Plan:
+
+def show_local(request: JobRequest, plan: JobPlan, report: Listener) -> Plan:
     """Report and return the plan of a run on this machine."""
-    lines = _describe_training(plan, "all rows stay on this machine")
-    lines["time"] = f"about {_local_duration(plan)} on one core ({plan.samples_per_s:,.1f} samples/s)"
-    return _show(plan, lines, report)
+    lines = _describe_training(request, plan, "they stay on this machine")
+    lines["time"] = f"about {_local_duration(plan)} on one core"
+    lines["cost"] = "nothing"
+    return _show(request, plan, lines, report, is_paid=False)
 
 
-def show_unpriced(plan: JobPlan, report: Listener, remedy: str) -> Plan:
+def show_unpriced(request: JobRequest, plan: JobPlan, report: Listener, remedy: str) -> Plan:
     """Report and return the plan of a paid job whose cost is unknown. `remedy` says how to find it out."""
 
     def needs_of(spec: TrainingSpec) -> ResourceEstimate:
@@ -46,12 +53,11 @@ def show_unpriced(plan: JobPlan, report: Listener, remedy: str) -> Plan:
         return needs_of(fully_seated(spec))
 
     needs = needs_of(plan.spec)
-    lines = _describe_training(plan, _describe_publicity(plan))
+    lines = _describe_training(request, plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, needs, seated_needs_of(plan.spec), _describe_alternative(plan, seated_needs_of))
-    lines["cost"] = f"unknown, like any time spent waiting for audits; {remedy}"
-    return _show(
-        plan, lines | describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted), report, **needs._asdict()
-    )
+    lines["cost"] = f"unknown; {remedy}"
+    lines |= describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted)
+    return _show(request, plan, lines, report, **needs._asdict())
 
 
 def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
@@ -59,16 +65,17 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     alternative = _describe_alternative(
         plan, lambda spec: quote(client, request, plan._replace(spec=spec)).seated_needs
     )
-    lines = _describe_training(plan, _describe_publicity(plan))
+    lines = _describe_training(request, plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, price.needs, price.seated_needs, alternative)
     lines |= _describe_terms(plan.spec, price, client.currency)
-    if request.early_stopping:
+    if _may_stop_early(request, plan):
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
         lines["stopping"] = (
             f"this machine cancels the job after {PATIENCE} checkpoints without improvement, unless it is nearly "
             f"done; all certified work is paid, and the refund waits for a notice of {notice} and for appeals"
         )
     return _show(
+        request,
         plan,
         lines | describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted),
         report,
@@ -84,20 +91,34 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     )
 
 
-def _show(plan: JobPlan, lines: dict[str, str], report: Listener, **figures: Any) -> Plan:
+def _show(
+    request: JobRequest, plan: JobPlan, lines: dict[str, str], report: Listener, *, is_paid: bool = True, **figures: Any
+) -> Plan:
+    """Report the main lines of a plan, followed by its warnings and, on request, its details."""
+
+    def join(labels: Iterable[str]) -> str:
+        return "\n".join(f"{label + ':':<10}{lines[label]}" for label in labels if lines.get(label))
+
+    details = join(label for label in lines if label not in (*_MAIN_LINES, *_RISKS))
+    baseline = plan.validation.baseline
     event = Plan(
-        "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items() if line),
+        "\n".join([join(_MAIN_LINES), details if request.details else "for the rest of the plan, add --details"]),
         spec=plan.spec.to_dict(),
         first_gradient=plan.spec.first_gradient,
         gradient_check=plan.check._asdict(),
         train_samples=plan.train,
-        validation_samples=plan.validation,
+        validation_samples=plan.validation.samples,
         micro_batch=plan.micro_batch,
         samples_per_s=plan.samples_per_s,
-        preview=plan.preview._asdict() if plan.preview else None,
+        baseline=msgspec.to_builtins(baseline),
+        appendix=details,
         **figures,
     )
     report(event)
+    if baseline and (weak_start := warn_of_weak_start(baseline, is_paid=is_paid)):
+        report(Notice(weak_start))
+    for risk in filter(None, map(lines.get, _RISKS)):
+        report(Notice(f"warning: {risk}"))
     for warning in plan.check.warnings():
         report(warning)
     if plan.has_rounded_weights:
@@ -127,27 +148,44 @@ def _describe_balance(plan: JobPlan) -> str:
 
 
 def _describe_publicity(plan: JobPlan) -> str:
-    return "the host and the job's trainers get all rows" if plan.is_hosted else "all rows become public"
+    return "the host and the trainers get them" if plan.is_hosted else "they become public"
 
 
-def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
+def _may_stop_early(request: JobRequest, plan: JobPlan) -> bool:
+    return request.early_stopping and bool(plan.validation.samples) and not plan.spec.repeats
+
+
+def _describe_baseline(plan: JobPlan) -> str:
+    validation = plan.validation
+    if validation.baseline:
+        return describe_baseline(validation.baseline)
+    return (
+        "the untrained model, which is scored on the same rows" if validation.samples else "none: nothing is held out"
+    )
+
+
+def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> dict[str, str]:
     """Return the lines that hold wherever a job runs, by their labels."""
     spec = plan.spec
     check = plan.check
     epochs = spec.steps * spec.global_batch / plan.train
     lines = {
         "title": job_title(spec),
-        "model": describe_model(spec),
-        "data": f"{plan.train:,} training and {plan.validation:,} validation samples; {publicity}",
+        "model": spec.provenance.description,
+        "size": describe_model(spec).removeprefix(f"{spec.provenance.description}, "),
+        "speed": f"{plan.samples_per_s:,.1f} samples/s on one core of this machine",
+        "data": f"{plan.train:,} training and {plan.validation.samples:,} validation samples; {publicity}",
         "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
         "balance": _describe_balance(plan),
         "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
-        "baseline": plan.preview.describe() if plan.preview else "",
+        "baseline": _describe_baseline(plan),
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
         f"({check.samples} samples in {check.micro_batches} micro-batches)",
     }
+    if _may_stop_early(request, plan):
+        lines["stopping"] = f"after {PATIENCE} checkpoints without improvement, unless you pass --no-early-stopping"
     if check.frozen_batch_norms:
         lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
     return lines
@@ -164,8 +202,7 @@ def _describe_swarm(
     duration = _describe_duration(plan, needs)
     lines = {
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
-        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
-        f"core here ({plan.samples_per_s:,.1f} samples/s)",
+        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one core here",
         "seats": _describe_seats(plan, needs, seated_needs),
         "or": alternative,
         "local": _compare_with_local(plan, needs, seated_needs),
@@ -249,9 +286,11 @@ def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dic
     return {
         "audits": describe_guarantee(spec, price.terms.stake, currency),
         "checking": _describe_checking(spec, price),
-        "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
+        "decline": _warn_of_low_fee(spec, price),
+        "cost": f"at most {currency.format(price.cost, 'up')}; what is not spent is refunded",
+        "pay": f"{currency.format(price.trainer_pay, 'up')} for trainers "
         f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
-        f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "
+        f"{currency.format(offer.validator_fee, 'up')} for audits. "
         f"Opening burns another {currency.format(price.opening_fee, 'up')}",
         "stake": f"only trainers that stake {currency.format(price.terms.stake, 'up')} can join",
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
@@ -262,19 +301,23 @@ def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dic
 def _describe_checking(spec: TrainingSpec, price: Quote) -> str:
     """Compare the validators' expected computation with their fee."""
     fee_share = price.offer.validator_fee / price.trainer_pay
-    text = (
+    return (
         f"{pluralize(price.validators, 'validator')} will compute about {price.overhead:.0%} as much as "
         f"{pluralize(spec.min_trainers, 'trainer')}, for {fee_share:.0%} as much pay"
     )
-    if fee_share >= price.overhead:
-        return text
+
+
+def _warn_of_low_fee(spec: TrainingSpec, price: Quote) -> str:
+    """Say what to do if the validators' fee does not cover their expected computation. Otherwise return ""."""
+    if price.offer.validator_fee / price.trainer_pay >= price.overhead:
+        return ""
     if price.offer.validator_fee < price.offer.reward * MAX_FEE_PERCENT // 100:
         advice = f"Raise --validator-fee, which may be up to {MAX_FEE_PERCENT}% of --reward"
     elif spec.audit_rate > DEFAULT_AUDIT_RATE:
         advice = "A lower --audit-rate makes the job cheaper to check"
     else:
         advice = "A job is expensive to check if its steps are few or small, or --min-trainers or --min-stake is low"
-    return f"{text}, so they may decline. {advice}"
+    return f"validators may decline the job, since they are paid less for their work than trainers. {advice}"
 
 
 def _assurance(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool) -> Assurance:
@@ -284,7 +327,7 @@ def _assurance(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool) 
 def describe_trust(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool = False) -> dict[str, str]:
     """Return the lines of a plan that say what protects the model, given the addresses of any named `trainers`."""
     assurance = _assurance(spec, trainers, is_hosted=is_hosted)
-    lines = {"trust": PLAN_WORDING[assurance]}
+    lines = {"poison" if assurance is Assurance.NONE else "trust": PLAN_WORDING[assurance]}
     if trainers:
         lines["trainers"] = "only " + ", ".join(trainers)
     if assurance is Assurance.REPLAYED:

@@ -17,16 +17,17 @@ from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.evaluation.curve import Metrics, ValidationCurve
+from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import NoModelError, audit_warnings, checkpoint_limit, load_spec, pin_model
 from hydra_node.roles.sponsor.jobs.assurance import Assurance
-from hydra_node.roles.sponsor.jobs.validation.curve import Metrics, ValidationCurve
-from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
-from hydra_node.roles.sponsor.jobs.validation.own_job import load_own_job
-from hydra_node.roles.sponsor.jobs.validation.scoring import complete_curve
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
+from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve
+from hydra_node.roles.sponsor.jobs.records import load_own_job
 from hydra_node.system.terminal import pluralize
 
 _log = logging.getLogger(__name__)
@@ -44,7 +45,7 @@ class TrainedModel(NamedTuple):
         checkpoint: The CID of the parameters.
         warnings: Reasons to doubt the model.
         certifications: The certificates of the job's steps.
-        is_own: Whether this machine has planned the job, and so already trusts its base model and its chat template.
+        validation: What the job's plan has prepared for judging the model. None if another machine has planned it.
         assurance: What protects the model from a false update.
         step: The number of optimizer steps that led to it.
         is_final: Whether nobody can contest these steps any more.
@@ -56,11 +57,16 @@ class TrainedModel(NamedTuple):
     checkpoint: Cid
     warnings: tuple[str, ...] = ()
     certifications: tuple[Certification, ...] = ()
-    is_own: bool = False
+    validation: Validation | None = None
     assurance: Assurance = Assurance.NONE
     step: int = 0
     is_final: bool = True
     curve: ValidationCurve = ValidationCurve()
+
+    @property
+    def is_own(self) -> bool:
+        """Whether this machine has planned the job, and so already trusts its base model and its chat template."""
+        return self.validation is not None
 
     @property
     def metrics(self) -> Metrics:
@@ -118,7 +124,7 @@ async def find_model(
         checkpoint = published[1]
     else:
         checkpoint = await asyncio.to_thread(store_kept, ipfs, spec, folder, step)
-    trained = TrainedModel(job_id, spec, checkpoint, is_own=bool(own), step=step, is_final=bool(published), curve=curve)
+    trained = TrainedModel(job_id, spec, checkpoint, validation=own, step=step, is_final=bool(published), curve=curve)
     return await asyncio.to_thread(_with_audit, client, ipfs, job_id, trained)
 
 

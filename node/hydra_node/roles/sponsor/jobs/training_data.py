@@ -11,8 +11,18 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.exported.free_model import FREE_MODEL_FILE
 from hydra_node.models.exported.weights import find_network
-from hydra_node.models.recipe import AUTO_MODEL, CHAT_MODEL, PHOTO_MODEL, SPEECH_MODEL, TEXT_MODEL, SmallModel
+from hydra_node.models.recipe import (
+    AUTO_MODEL,
+    CHAT_MODEL,
+    MODEL_KEYWORDS,
+    PHOTO_MODEL,
+    SPEECH_MODEL,
+    TEXT_MODEL,
+    WEIGHTS_FILE,
+    SmallModel,
+)
 
 
 def gather(
@@ -34,6 +44,8 @@ def gather(
         report: Receives what was read, matched and left out.
         model: The job's model. If that is an exported `mlp` or `cnn`, the data must have its columns.
     """
+    if model:
+        _reject_free_model(model)
     start = find_network(model) if model else None
     trained = start.recipe.columns if start else ()
     _check_same_encoding(options, trained)
@@ -57,7 +69,10 @@ def gather(
         [only] = parts.values()
         if not trained or only.used_columns() == trained:
             return only.cid
-    return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=options.keep, trained=trained)
+    unread = (column.name for part in parts.values() for column in with_role(part.columns, "unused"))
+    has_recordings = any(column.kind == "audio" for part in parts.values() for column in part.columns)
+    keep = [*options.keep, *audio.speaker_columns(unread if has_recordings else ())]
+    return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=keep, trained=trained)
 
 
 def choose_model(ipfs: IpfsClient, dataset: Cid, requested: str, report: Report) -> str:
@@ -90,6 +105,8 @@ def warn_of_sensitive_columns(
     seen = "known to its trainers" if is_hosted else "public"
     if any(column.kind == "audio" for column in columns):
         report(Notice(f"warning: this job makes its recordings {seen}: {audio.VOICE_WARNING}"))
+        for name in audio.speaker_columns(column.name for column in columns):
+            report(Notice(f"warning: the speakers in column {name!r} become {seen} too; use numbers for their names"))
     unused = with_role(columns, "unused")
     for name in (column.name for column in unused if column.name in balance_by):
         text = (
@@ -97,6 +114,17 @@ def warn_of_sensitive_columns(
             "not read it; to keep it private, balance without it, or train with --local"
         )
         report(Notice(text))
+
+
+def _reject_free_model(model: str | Path) -> None:
+    """Raise InvalidOptionError if `model` names the export of a free model that has no weights to train."""
+    folder = Path(model).expanduser()
+    is_free_model = (folder / FREE_MODEL_FILE).is_file() and not (folder / WEIGHTS_FILE).is_file()
+    if is_free_model and str(model) not in MODEL_KEYWORDS:
+        raise InvalidOptionError(
+            f"{model} holds a free model, which is fitted anew in seconds and cannot be trained further",
+            remedy="omit --model, and pass the old data together with the new",
+        )
 
 
 def _check_same_encoding(options: ReadOptions, trained: Sequence[Column]) -> None:

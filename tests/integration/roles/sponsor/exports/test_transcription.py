@@ -10,10 +10,10 @@ import transformers
 from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.predictions import predict
+from hydra_node.evaluation.word_error import WordErrors
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.roles.sponsor.jobs import training_data
-from hydra_node.roles.sponsor.jobs.evaluate.predictions import predict
-from hydra_node.roles.sponsor.jobs.evaluate.word_error import WordErrors
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
 

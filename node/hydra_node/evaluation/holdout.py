@@ -1,7 +1,7 @@
 """Read a test set with the columns of a job's training data. Nothing here adds it to a block store."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from typing import Self
@@ -11,16 +11,32 @@ from hydra_node.datasets.columns import Column, DateOrder, Row, abbreviate, with
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
 from hydra_node.datasets.features import lacks_gaps
 from hydra_node.datasets.identity import row_key
-from hydra_node.datasets.readers import Report
+from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table
+from hydra_node.evaluation import groups
+from hydra_node.evaluation.groups import Group
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs.evaluate import groups
-from hydra_node.roles.sponsor.jobs.evaluate.groups import Group
-from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 
 MAX_ROWS = 1_000_000
 MAX_GROUP_COLUMNS = 8
+
+
+@dataclass(frozen=True)
+class Holdout:
+    """A test set.
+
+    Attributes:
+        source: An absolute path, a hub name, a CID or a frame.
+        group_by: The columns whose values define the groups for which results are reported.
+        options: How to read the source.
+        only_rows: The indices of the source's rows that belong to the test set. Empty for all rows.
+    """
+
+    source: str | Frame
+    group_by: tuple[str, ...]
+    options: ReadOptions
+    only_rows: frozenset[int] = frozenset()
 
 
 @contextmanager
@@ -74,8 +90,8 @@ class HoldoutRows:
     new_values: Counter[str]
 
     @classmethod
-    def read(cls, table: Table, trained: Sequence[Column]) -> Self:
-        """Check every row. Raises InvalidDataError, which names the row and the column."""
+    def read(cls, table: Table, trained: Sequence[Column], only_rows: Collection[int] = ()) -> Self:
+        """Check every row, or those with the indices `only_rows`. An InvalidDataError names the row and the column."""
         columns = table.columns_like(trained)
         labels = [each for each in columns.values() if each.role == "label" and each.kind == "category"]
         inputs = _inputs(list(columns.values()))
@@ -85,7 +101,9 @@ class HoldoutRows:
             if column.kind == "category"
         }
         found = cls(table, trained, columns, [], [], Counter(), Counter())
-        for place, row in table.rows(columns):
+        for index, (place, row) in enumerate(table.rows(columns)):
+            if only_rows and index not in only_rows:
+                continue
             found.places.append(place)
             found.classes.extend(label.names[row[label.name]] for label in labels)
             found.keys[row_key(inputs, row)] += 1
@@ -102,7 +120,8 @@ class HoldoutRows:
         return found
 
     def __iter__(self) -> Iterator[Row]:
-        return (row for _, row in self.table.rows(self.columns))
+        places = set(self.places)
+        return (row for place, row in self.table.rows(self.columns) if place in places)
 
     def groupings(self, group_by: Sequence[str]) -> list[list[Group]]:
         """Return each row's group, for each column to group by. Raises InvalidDataError."""
@@ -114,10 +133,11 @@ class HoldoutRows:
         rows = dict(self.table.rows(columns))
         return [groups.by_column(each, [rows[place][each.name] for place in self.places]) for each in columns.values()]
 
-    def count_in(self, training: sharded.DatasetReader) -> int:
-        """Return how many rows have an input that also occurs in the training data."""
+    def count_in(self, training: sharded.DatasetReader, held_out: Collection[int] = ()) -> int:
+        """Return how many rows have an input that also occurs in the `training` data, outside its `held_out` rows."""
         inputs = _inputs(training.columns)
-        shared = {key for row in training if (key := row_key(inputs, row)) in self.keys}
+        seen = (row for index, row in enumerate(training) if index not in held_out)
+        shared = {key for row in seen if (key := row_key(inputs, row)) in self.keys}
         return sum(self.keys[key] for key in shared)
 
     def warnings(self, overlap: int) -> list[str]:
@@ -125,7 +145,10 @@ class HoldoutRows:
         found = []
         if overlap:
             share = f"{overlap:,} of the {len(self.places):,} test rows"
-            found.append(f"{share} also occur in the training data, so the results may be too good")
+            found.append(
+                f"{share} also occur in the training data, so the results may be too good, "
+                "and cannot be compared with those of other models"
+            )
         for known, column in zip(self.trained, self.columns.values(), strict=True):
             new = column.names[len(known.names) :]
             if new and column.role == "label":

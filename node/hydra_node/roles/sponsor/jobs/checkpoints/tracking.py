@@ -1,4 +1,4 @@
-"""Keep and measure the checkpoints of this machine's own job while it runs, and on request stop it early.
+"""Keep and measure the checkpoints of this machine's own job while it runs, and stop it once it no longer improves.
 
 Nobody else waits for any of this. If it fails or the machine is off, the curve merely has fewer points.
 """
@@ -17,17 +17,18 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.curve import ValidationCurve, checkpoint_spacing
+from hydra_node.evaluation.results import Validation
 from hydra_node.events import Listener, Notice
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.pace import segment_steps
-from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve, checkpoint_spacing
-from hydra_node.roles.sponsor.jobs.validation.fetching import CheckpointFetcher
-from hydra_node.roles.sponsor.jobs.validation.folder import Chore, RunFolder
-from hydra_node.roles.sponsor.jobs.validation.own_job import OwnJob, load_own_job
-from hydra_node.roles.sponsor.jobs.validation.scoring import complete_curve
+from hydra_node.roles.sponsor.jobs.checkpoints.fetching import CheckpointFetcher
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
+from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve
+from hydra_node.roles.sponsor.jobs.records import load_own_job
 
 POLL_SECONDS = 0.4
 MAX_RETRY_SECONDS = 60.0
@@ -51,7 +52,7 @@ class CurveTracker:
     number: int
     spec: TrainingSpec
     segment: int
-    own: OwnJob
+    own: Validation
     folder: RunFolder
 
     @classmethod
@@ -75,7 +76,7 @@ class CurveTracker:
 
     @property
     def has_stopped_early(self) -> bool:
-        """Whether the job was canceled as its sponsor had asked, since it no longer improved."""
+        """Whether the job was canceled because it no longer improved."""
         is_canceled = bool(job_state(self.client.history, self.number).canceled_at)
         return is_canceled and self.folder.stops_early() and self.folder.curve().has_plateaued
 
@@ -121,7 +122,7 @@ class CurveTracker:
             head = head_of(history, self.number, final=True)  # no reorganization can replace these steps
             is_closing = history.find(RoundOpened, job_id=self.number, closing=True)
             is_over = head.step == self.spec.steps or bool(is_closing or job_state(history, self.number).canceled_at)
-            spacing = checkpoint_spacing(self.spec, self.own.validation_samples, stops_early=folder.stops_early())
+            spacing = checkpoint_spacing(self.spec, self.own.samples, stops_early=folder.stops_early())
             if not await self._fetcher.fetch_next(head, spacing, is_over=is_over):
                 raise HydraError("no validator has delivered it", remedy="check this machine's connection")
 

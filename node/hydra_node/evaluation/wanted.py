@@ -10,9 +10,9 @@ from hydra_node.compute.spec import MAX_BALANCED_COLUMNS
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import MISSING_GROUP, Column
 from hydra_node.datasets.readers.values import name_of
+from hydra_node.evaluation.groups import Group
+from hydra_node.evaluation.metrics import Estimate
 from hydra_node.protocol.campaigns.wants import Condition
-from hydra_node.roles.sponsor.jobs.evaluate.groups import Group
-from hydra_node.roles.sponsor.jobs.evaluate.results import Estimate
 
 _SYNTAX_IN_NAME = re.compile(r"[=<>]|!$|:\s")
 _SYNTAX_IN_VALUE = re.compile(r"^=|\sand\s.*[=<>]|[\s+]\d+%$")

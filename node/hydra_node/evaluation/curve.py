@@ -7,7 +7,8 @@ from enum import StrEnum
 from typing import Self
 
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.models.preview import Preview
+from hydra_node.evaluation.metrics import Estimate, Metric
+from hydra_node.evaluation.results import Baseline
 
 MAX_INTERVALS = 10
 """Into how many parts a run's checkpoints divide it."""
@@ -18,7 +19,7 @@ PATIENCE = 3
 _TRAINED_PER_MEASURED = 2  # samples. Measuring needs no backward pass, so it then takes about a sixth of the training
 
 Metrics = dict[str, dict[str, float]]
-"""The `step`, `loss`, `samples` and any `accuracy` or `rmse` on the validation split, `before` and `after` training."""
+"""The fields of a `CurvePoint` and the number of validation `samples`, `before` and `after` training."""
 
 
 class Criterion(StrEnum):
@@ -40,8 +41,10 @@ class CurvePoint:
         step: The number of optimizer steps that led to it.
         checkpoint: The CID of its parameters.
         loss: The mean loss per target, or None if that is not finite.
-        accuracy: The fraction of correct targets, if the task has one.
+        accuracy: For a classifier, the fraction of correct targets.
         rmse: For a regression, the root mean squared error in the label's unit.
+        low: The lower end of the 95% interval of the `accuracy` or the `rmse`, or else of the `loss`.
+        high: The upper end of that interval.
     """
 
     step: int
@@ -49,6 +52,8 @@ class CurvePoint:
     loss: float | None
     accuracy: float | None = None
     rmse: float | None = None
+    low: float | None = None
+    high: float | None = None
 
 
 @dataclass(frozen=True)
@@ -59,13 +64,13 @@ class ValidationCurve:
         points: The checkpoints that were measured, by ascending step. Step 0 is the untrained model.
         samples: How many samples were run.
         criterion: What makes a checkpoint the `best`.
-        baseline: What a scikit-learn model achieved when the run was planned, if the task has such a model.
+        baseline: The best free model, if the task has one.
     """
 
     points: tuple[CurvePoint, ...] = ()
     samples: int = 0
     criterion: Criterion = Criterion.LOSS
-    baseline: Preview | None = None
+    baseline: Baseline | None = None
 
     @property
     def best(self) -> CurvePoint | None:
@@ -103,7 +108,16 @@ class ValidationCurve:
     def metrics_at(self, point: CurvePoint) -> dict[str, float]:
         """Return a point's figures by name. A loss that is not finite is left out, since JSON cannot hold it."""
         figures = {"step": point.step, "loss": point.loss, "accuracy": point.accuracy, "rmse": point.rmse}
+        figures |= {"low": point.low, "high": point.high}
         return {name: value for name, value in figures.items() if value is not None} | {"samples": self.samples}
+
+    def score_at(self, point: CurvePoint) -> tuple[Metric, Estimate] | None:
+        """Return the figure by which a point is judged, with its metric. None if the model's output is not finite."""
+        figures = {Metric.ACCURACY: point.accuracy, Metric.RMSE: point.rmse, Metric.LOSS: point.loss}
+        for metric, value in figures.items():
+            if value is not None and point.loss is not None:
+                return metric, Estimate(value, point.low, point.high, self.samples)
+        return None
 
     def _rank(self, point: CurvePoint) -> tuple[float, ...]:
         if self.criterion is Criterion.LATEST:

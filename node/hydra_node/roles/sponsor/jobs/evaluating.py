@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -16,39 +17,26 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
+from hydra_node.evaluation import outcome_text, validation_text
+from hydra_node.evaluation.curve import Metrics
+from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
+from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Busy, Evaluated, Listener, Note, Notice, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns import names
-from hydra_node.roles.sponsor.jobs.evaluate import records, wording
-from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows, open_holdout
-from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
-from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
-from hydra_node.roles.sponsor.jobs.validation.curve import Metrics
-from hydra_node.roles.sponsor.jobs.validation.wording import announce, describe_results
+from hydra_node.roles.sponsor.jobs import records
+from hydra_node.roles.sponsor.jobs.inputs import JobInputs, group_columns, locate_holdout, open_store, temporary_store
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
-    from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+    from hydra_node.roles.sponsor.jobs.candidates import Candidates
 
 _log = logging.getLogger(__name__)
-
-
-def locate(session: Session, test: names.Source, group_by: Sequence[str], options: ReadOptions) -> Holdout:
-    """Describe a test set so that a later command finds it from any directory."""
-    source = names.resolve(session, test)
-    if isinstance(source, str) and (path := Path(source).expanduser()).exists():
-        source = str(path.absolute())
-    return Holdout(source, _columns(group_by), options)
-
-
-def _columns(group_by: Sequence[str]) -> tuple[str, ...]:
-    """A single text is a sequence too, of its letters."""
-    return (group_by,) if isinstance(group_by, str) else tuple(group_by)
 
 
 def check(
@@ -109,28 +97,51 @@ def _spec_hash(session: Session, number: int) -> bytes:
 
 
 def evaluate(
-    session: Session, numbers: Sequence[int], test: names.Source | None, group_by: Sequence[str], options: ReadOptions
+    session: Session,
+    models: Sequence[int | Path],
+    test: names.Source | None,
+    group_by: Sequence[str],
+    options: ReadOptions,
 ) -> list[Outcome]:
-    """See `Client.evaluate`."""
-    if not numbers or len(set(numbers)) < len(numbers):
-        raise InvalidOptionError(f"cannot evaluate the jobs {list(numbers)}", expected="one or more different jobs")
+    """Score jobs, given by their numbers, and exported folders on the same rows. See `Client.evaluate`."""
+    if not models or len(set(models)) < len(models):
+        listed = ", ".join(map(str, models)) or "nothing"
+        raise InvalidOptionError(f"cannot evaluate {listed}", expected="one or more different jobs or folders")
+    numbers = [each for each in models if isinstance(each, int)]
     for number in numbers:
         require_job(session.reader, number, Kind.TRAINING)
     if test is None:
-        holdout = _latest_holdout(session, numbers)
+        holdout = _default_holdout(session, models)
         given = {name: value for name, value in vars(options).items() if value != getattr(ReadOptions, name)}
-        holdout = Holdout(holdout.source, _columns(group_by) or holdout.group_by, replace(holdout.options, **given))
+        holdout = replace(
+            holdout, group_by=group_columns(group_by) or holdout.group_by, options=replace(holdout.options, **given)
+        )
     else:
-        holdout = locate(session, test, group_by, options)
+        holdout = locate_holdout(session, test, group_by, options)
     extras.require(extras.Extra.SPONSOR)
 
     async def run(report: Listener) -> list[Outcome]:
+        from hydra_node.roles.sponsor.jobs.candidates import open_candidates
         from hydra_node.roles.sponsor.jobs.trained_model import find_model
 
         report(Busy("waiting for the models"))
-        async with WalletNode(session).guest(session.reader) as host:
-            models = [await find_model(session.reader, host.ipfs, session.config.home, each) for each in numbers]
-            return await _evaluate(session, host.ipfs, models, holdout, report)
+        home = session.config.home
+        async with AsyncExitStack() as stack:
+            if numbers:
+                ipfs = (await stack.enter_async_context(WalletNode(session).guest(session.reader))).ipfs
+            else:  # folders need no network
+                store = stack.enter_context(temporary_store())
+                ipfs = await stack.enter_async_context(open_store(session, JobInputs({}, holdout, []), store))
+            sources: list[Candidates | Path] = []
+            for model in models:
+                if isinstance(model, Path):
+                    sources.append(model)
+                    continue
+                trained = await find_model(session.reader, ipfs, home, model)
+                # A free model is fitted on the held-out rows too, so only trained models can be compared on those.
+                candidates = open_candidates(ipfs, trained, home, wants_trained=bool(holdout.only_rows))
+                sources.append(stack.enter_context(candidates))
+            return await _evaluate(session, ipfs, sources, holdout, report)
 
     return session.run(run)
 
@@ -150,31 +161,37 @@ def measure_job(session: Session, number: int) -> Metrics:
         if not trained.spec.validation_split:
             raise InvalidOptionError(f"job {number} has no validation split", remedy="evaluate it with --test FILE")
         for point in trained.curve.points:
-            report(announce(trained.curve, point, number))
-        lines = [f"job {number}, {line}" for line in describe_results(trained.curve, str(trained.checkpoint))]
+            report(validation_text.announce(trained.curve, point, number))
+        lines = [
+            f"job {number}, {line}"
+            for line in validation_text.describe_results(trained.curve, str(trained.checkpoint), None)
+        ]
         report(Notice("\n".join(lines), Topic.MODEL_MEASURED, job=number, details={"metrics": trained.metrics}))
         return trained.metrics
 
     return session.run(run)
 
 
-def _latest_holdout(session: Session, numbers: Sequence[int]) -> Holdout:
+def _default_holdout(session: Session, models: Sequence[int | Path]) -> Holdout:
+    """Return the test set of the last job that has one, or else the rows that the last job has held out."""
+    numbers = [each for each in models if isinstance(each, int)]
     for number in reversed(numbers):
         holdout = remembered(session, number)
         if holdout is not None:
             return holdout
-    raise InvalidOptionError(
-        f"this machine knows of no test set for job {numbers[-1]}", remedy="pass --test FILE, or --validation"
-    )
+    if len(numbers) == len(models):
+        validation = records.load_own_job(session.config.home, _spec_hash(session, numbers[-1]))
+        if validation and validation.dataset and validation.rows:
+            return Holdout(validation.dataset, (), ReadOptions(), frozenset(validation.rows))
+    name = f"job {models[-1]}" if isinstance(models[-1], int) else models[-1]
+    raise InvalidOptionError(f"this machine knows of no test set for {name}", remedy="pass --test FILE")
 
 
-async def evaluate_as_requested(
-    session: Session, ipfs: IpfsClient, trained: "TrainedModel", holdout: Holdout, report: Listener
-) -> None:
+async def evaluate_as_requested(session: Session, candidates: "Candidates", holdout: Holdout, report: Listener) -> None:
     """Evaluate a job on the test set with which it was created. A failure is reported, and not raised."""
-    number = trained.job_id
+    number = candidates.trained.job_id
     try:
-        await _evaluate(session, ipfs, [trained], holdout, report)
+        await _evaluate(session, candidates.ipfs, [candidates], holdout, report)
     except Exception as error:  # noqa: BLE001  the job has succeeded, and a script must still reach its export
         _log.debug("the evaluation of job %d failed", number, exc_info=True)
         text = (
@@ -184,22 +201,41 @@ async def evaluate_as_requested(
 
 
 async def _evaluate(
-    session: Session, ipfs: IpfsClient, models: Sequence["TrainedModel"], holdout: Holdout, report: Listener
+    session: Session, ipfs: IpfsClient, models: Sequence["Candidates | Path"], holdout: Holdout, report: Listener
 ) -> list[Outcome]:
+    """Return the outcome of each of the `models`. A single job is compared with its own baseline."""
     extras.require(extras.Extra.SPONSOR)
     busy = Busy("waiting for the results on the test set")
     report(busy)
-    from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure  # imports torch
+    from hydra_node.evaluation.comparison import Contender, measure  # imports torch
 
     @cache
     def note(text: str) -> None:
         report(Note(text))
         report(busy)
 
-    outcomes = await asyncio.to_thread(measure, ipfs, models, holdout, note)
+    def run() -> list[Outcome]:
+        with_alternative = len(models) == 1 and not holdout.only_rows
+        contenders = []
+        for model in models:
+            if isinstance(model, Path):
+                contenders.append(Contender(str(model), model))
+            else:
+                contenders += model.contenders(with_alternative=with_alternative)
+        return measure(ipfs, contenders, holdout, note)
+
+    all_outcomes = await asyncio.to_thread(run)
+    announce(all_outcomes, report)
+    outcomes = all_outcomes[-len(models) :]
     for model, outcome in zip(models, outcomes, strict=True):
-        records.save_outcome(session.config.home, str(model.checkpoint), outcome)
-        is_baseline = outcome.job == outcomes[-1].baseline  # the others' tables have its figures
-        text = wording.headline(outcome) if is_baseline else wording.for_terminal(outcome)
-        report(Evaluated(text, msgspec.to_builtins(outcome), job=outcome.job))
+        if not isinstance(model, Path) and not holdout.only_rows:
+            records.save_outcome(session.config.home, str(model.trained.checkpoint), outcome)
     return outcomes
+
+
+def announce(outcomes: Sequence[Outcome], report: Listener) -> None:
+    """Report the outcomes of models on the same rows. The tables of any further models hold the first one's figures."""
+    for index, outcome in enumerate(outcomes):
+        is_reference = index == 0 and len(outcomes) > 1
+        text = outcome_text.headline(outcome) if is_reference else outcome_text.for_terminal(outcome)
+        report(Evaluated(text, msgspec.to_builtins(outcome), job=outcome.job))

@@ -1,4 +1,4 @@
-"""The test set that each job was given, and its model's latest results. All are private files, which no node serves."""
+"""The baselines, test sets and results of a sponsor's jobs. All are private files, which no node serves."""
 
 from collections import deque
 from dataclasses import dataclass, replace
@@ -7,21 +7,13 @@ from typing import Any
 
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
-from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
+from hydra_node.evaluation.holdout import Holdout
+from hydra_node.evaluation.results import Assessment, Outcome, Validation
 from hydra_node.roles.sponsor.jobs.private_records import load_record, record_file, save_record
 
 KEPT_FRAMES = 16
 _frames = deque[Frame](maxlen=KEPT_FRAMES)
 """The latest test sets that were given in memory. Their rows are private, so they are never written to disk."""
-
-
-@dataclass(frozen=True)
-class Holdout:
-    """A test set: its absolute path, hub name, CID or frame, the columns that define its groups, and how to read it."""
-
-    source: str | Frame
-    group_by: tuple[str, ...]
-    options: ReadOptions
 
 
 @dataclass
@@ -34,6 +26,26 @@ class _StoredHoldout:
 
     def __post_init__(self) -> None:
         self.options = ReadOptions(**self.options)
+
+
+def save_own_job(home: Path, spec_hash: bytes, validation: Validation) -> None:
+    """Remember that this machine has planned the job with this spec, and what the plan has prepared for judging it."""
+    save_record(record_file(home, "own-jobs", spec_hash), validation)
+
+
+def load_own_job(home: Path, spec_hash: bytes) -> Validation | None:
+    """Return what `save_own_job` has stored, or None for a stranger's job, whose program is never run unasked."""
+    return load_record(record_file(home, "own-jobs", spec_hash), Validation)
+
+
+def save_assessment(home: Path, checkpoint: str, assessment: Assessment) -> None:
+    """Remember how the trained parameters with the CID `checkpoint` compare with their job's baseline."""
+    save_record(record_file(home, "assessments", checkpoint.encode()), assessment)
+
+
+def load_assessment(home: Path, checkpoint: str) -> Assessment | None:
+    """Return what `save_assessment` has stored, if anything."""
+    return load_record(record_file(home, "assessments", checkpoint.encode()), Assessment)
 
 
 def save_holdout(home: Path, spec_hash: bytes, holdout: Holdout) -> None:

@@ -16,9 +16,9 @@ from filelock import FileLock, Timeout
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.evaluation.curve import ValidationCurve, steps_to_drop
 from hydra_node.protocol.jobs.estimate import checkpoint_bytes
 from hydra_node.roles.sponsor.jobs.private_records import load_record, save_record
-from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve, steps_to_drop
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.system import filesystem
 
@@ -56,8 +56,8 @@ class RunFolder:
         save_record(self._file("curve.json"), curve)
 
     def stops_early(self) -> bool:
-        """Return whether the sponsor has asked to cancel the job once it no longer improves."""
-        return bool(load_record(self._file("early-stopping.json"), bool))
+        """Return whether the sponsor lets the job be canceled once it no longer improves, which is the default."""
+        return load_record(self._file("early-stopping.json"), bool) is not False
 
     def set_early_stopping(self, is_wanted: bool) -> None:
         save_record(self._file("early-stopping.json"), is_wanted)

@@ -1,4 +1,4 @@
-"""An outcome in words and tables, for the terminal and for the model card."""
+"""The outcome on a test set in words and tables, for the terminal and for the model card."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -6,16 +6,9 @@ from typing import NamedTuple
 import tomlkit
 
 from hydra_node.datasets.exporting import markdown_cell
-from hydra_node.roles.sponsor.jobs.evaluate.results import (
-    MIN_ROWS,
-    BaselineComparison,
-    Change,
-    Estimate,
-    Metric,
-    Outcome,
-    Slice,
-    SliceKind,
-)
+from hydra_node.evaluation.metrics import Verdict
+from hydra_node.evaluation.results import MIN_ROWS, Outcome, Slice, SliceKind
+from hydra_node.evaluation.validation_text import ONE_ANSWER
 from hydra_node.system import terminal
 
 _LISTED = {SliceKind.CLASS: 100, SliceKind.GROUP: 100, SliceKind.SUBGROUP: 40}
@@ -35,7 +28,7 @@ def sections(outcome: Outcome) -> list[Section]:
     found = []
     for kind, limit in _LISTED.items():
         slices = [each for each in outcome.slices if each.kind is kind]
-        by_interest = sorted(slices, key=lambda each: (not _has(each, BaselineComparison.WORSE), each.rows < MIN_ROWS))
+        by_interest = sorted(slices, key=lambda each: (not _has(each, Verdict.WORSE), each.rows < MIN_ROWS))
         shown = set(by_interest[:limit])
         if slices:
             found.append(Section(kind, [each for each in slices if each in shown], len(slices) - len(shown)))
@@ -57,8 +50,9 @@ def campaign_options(outcome: Outcome) -> str:
 
 def headline(outcome: Outcome) -> str:
     """Return the overall score and any warnings."""
-    subject = f"job {outcome.job}" if outcome.job else "the model"
-    overall = f"{subject} on {outcome.test}: {outcome.metric} {_with_rows(outcome.metric, outcome.overall)}"
+    overall = f"{outcome.model} on {outcome.test}: {outcome.metric} {outcome.overall.score.format(outcome.metric)}"
+    if outcome.has_failed:
+        overall += f"\nFAILED: {outcome.model} {ONE_ANSWER}"
     return "\n".join([overall, *(f"warning: {each}" for each in outcome.warnings)])
 
 
@@ -96,19 +90,18 @@ def _findings(outcome: Outcome) -> list[str]:
     for kind in _LISTED:
         large = [each for each in outcome.slices if each.kind is kind and each.rows >= MIN_ROWS]
         if large:
-            lines.append(f"worst {kind} with {MIN_ROWS}+ rows: {large[0].name}: {_with_rows(outcome.metric, large[0])}")
+            lines.append(
+                f"worst {kind} with {MIN_ROWS}+ rows: {large[0].name}: {large[0].score.format(outcome.metric)}"
+            )
     change = outcome.overall.change
     if change:
-        difference = _difference(outcome.metric, change)
-        lines.append(f"all rows, compared with job {outcome.baseline}: {difference}, {change.verdict}")
-        lines += [
-            f"{verdict}: {_changed(outcome, verdict)}"
-            for verdict in (BaselineComparison.BETTER, BaselineComparison.WORSE)
-        ]
+        lines.append(f"all rows, compared with {outcome.reference}: {change.format(outcome.metric)}, {change.verdict}")
+    if change and outcome.slices:
+        lines += [f"{verdict}: {_changed(outcome, verdict)}" for verdict in (Verdict.BETTER, Verdict.WORSE)]
     return lines
 
 
-def _changed(outcome: Outcome, verdict: BaselineComparison) -> str:
+def _changed(outcome: Outcome, verdict: Verdict) -> str:
     sizes = {each.name: abs(each.change.difference) for each in outcome.slices if each.change and _has(each, verdict)}
     names = sorted(sizes, key=lambda name: -sizes[name])[:_NAMED_CHANGES]
     if len(sizes) > len(names):
@@ -116,7 +109,7 @@ def _changed(outcome: Outcome, verdict: BaselineComparison) -> str:
     return "; ".join(names) or "no class or group, beyond chance"
 
 
-def _has(part: Slice, verdict: BaselineComparison) -> bool:
+def _has(part: Slice, verdict: Verdict) -> bool:
     return part.change is not None and part.change.verdict is verdict
 
 
@@ -124,13 +117,18 @@ def _cells(outcome: Outcome, section: Section) -> list[list[str]]:
     """Return the header and the rows of a table."""
     metric = outcome.metric
     header = [section.kind, "rows", metric, "95% interval"]
-    if outcome.baseline:
-        header += [f"job {outcome.baseline}", "change", "verdict"]
+    if outcome.reference:
+        header += [outcome.reference, "change", "verdict"]
     table = [header]
     for each in section.slices:
-        row = [each.name, f"{each.rows:,}", _number(metric, each.score.value), _interval(metric, each.score)]
+        row = [each.name, f"{each.rows:,}", metric.format_value(each.score.value), each.score.format_interval(metric)]
         if each.change:
-            row += [_number(metric, each.change.baseline.value), _difference(metric, each.change), each.change.verdict]
+            change = each.change
+            row += [
+                metric.format_value(change.reference.value),
+                metric.format_difference(change.difference),
+                change.verdict,
+            ]
         table.append(row)
     if section.omitted:
         table.append([f"and {section.omitted:,} more (see --json)", *[""] * (len(header) - 1)])
@@ -140,23 +138,3 @@ def _cells(outcome: Outcome, section: Section) -> list[list[str]]:
 def _align(row: Sequence[str], widths: Sequence[int]) -> str:
     name, *figures = row
     return "  ".join([name.ljust(widths[0]), *map(str.rjust, figures, widths[1:])]).rstrip()
-
-
-def _number(metric: Metric, value: float) -> str:
-    return f"{value:.1%}" if metric.is_percentage else terminal.format_number(value)
-
-
-def _interval(metric: Metric, score: Estimate) -> str:
-    if score.low is None or score.high is None:
-        return "no interval"
-    return f"{_number(metric, score.low)} to {_number(metric, score.high)}"
-
-
-def _with_rows(metric: Metric, part: Slice) -> str:
-    return f"{_number(metric, part.score.value)} ({_interval(metric, part.score)}) on {part.rows:,} rows"
-
-
-def _difference(metric: Metric, change: Change) -> str:
-    if metric.is_percentage:
-        return f"{100 * change.difference:+.1f} points"
-    return terminal.format_number(change.difference, sign="+")

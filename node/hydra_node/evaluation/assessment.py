@@ -1,0 +1,76 @@
+"""Compare a trained model with what is free, and decide which of the two a job exports.
+
+Taking whichever scores higher on the held-out rows fails when those are few: on 20 rows, the best of ten checkpoints
+often beats a free model that is really ten points better. Demanding a significant win fails too, because it would
+discard a model that makes 1 mistake in 100 for one that makes 4. The decision is therefore a test of non-inferiority.
+The trained model is exported if it scores at least as well, and if the rows also rule out that it is noticeably worse.
+With few rows or many disagreements, only a clear win does that.
+"""
+
+from collections.abc import Sequence
+
+from hydra_node.evaluation import statistics
+from hydra_node.evaluation.metrics import Change, Metric, Prediction, Verdict, gives_one_answer
+from hydra_node.evaluation.results import Assessment, Example, Validation
+
+TOLERATED_LOSS = 0.02
+"""How much worse than the free model an exported model may really be: in accuracy, or as a share of an error."""
+EXAMPLES = 3
+
+
+def assess(
+    metric: Metric, validation: Validation, trained: Sequence[Prediction], reference: Sequence[Prediction]
+) -> Assessment | None:
+    """Judge a trained model by its predictions for the held-out rows.
+
+    Args:
+        metric: The metric of the job's task.
+        validation: What the job's plan has prepared.
+        trained: The trained model's prediction for each of `validation.rows`.
+        reference: The baseline's predictions for the same rows or, without a baseline, those of the untrained model.
+
+    Returns:
+        None if no row could be scored.
+    """
+    pairs = [(ours, theirs) for ours, theirs in zip(trained, reference, strict=True) if ours.size and theirs.size]
+    if not pairs:
+        return None
+    trained = [ours for ours, _ in pairs]
+    reference = [theirs for _, theirs in pairs]
+    has_failed = metric is not Metric.BITS_PER_BYTE and gives_one_answer(trained)
+
+    baseline = validation.baseline
+    prefers_baseline = False
+    if baseline and baseline.has_failed == has_failed:
+        prefers_baseline = not is_at_least_as_good(metric, statistics.compare(metric, trained, reference))
+    elif baseline:
+        prefers_baseline = has_failed
+
+    caveats = [validation.caveat] if validation.caveat else []
+    if metric is Metric.ACCURACY and len({each.truth for each in trained}) == 1:
+        caveats.append("all held-out rows have the same class, so they cannot show whether the model knows any other")
+    examples = []
+    if metric in (Metric.BITS_PER_BYTE, Metric.WORD_ERROR):
+        written = [(ours, theirs) for ours, theirs in pairs[:EXAMPLES] if ours.truth]
+        examples = [Example(ours.prompt, ours.truth, theirs.answer, ours.answer) for ours, theirs in written]
+    return Assessment(
+        metric=metric,
+        trained=statistics.estimate(metric, trained, variance_factor=statistics.SELECTION_VARIANCE),
+        change=statistics.compare(metric, trained, reference, variance_factor=statistics.SELECTION_VARIANCE),
+        baseline=baseline,
+        has_failed=has_failed,
+        prefers_baseline=prefers_baseline,
+        exports_baseline=prefers_baseline and validation.may_export_baseline,
+        speakers=validation.speakers,
+        caveats=caveats,
+        examples=examples,
+    )
+
+
+def is_at_least_as_good(metric: Metric, change: Change) -> bool:
+    """Return whether a model scores at least as well as its reference, and is shown not to be noticeably worse."""
+    if change.verdict is Verdict.BETTER:
+        return True
+    gain = metric.sign * change.difference
+    tolerance = TOLERATED_LOSS if metric is Metric.ACCURACY else TOLERATED_LOSS * change.reference.value
+    return gain >= 0 and change.margin is not None and gain - change.margin >= -tolerance

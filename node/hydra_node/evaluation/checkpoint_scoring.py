@@ -1,0 +1,81 @@
+"""Score checkpoints on the validation samples of their job, in the same exact arithmetic that trained them.
+
+Running the job's own program needs neither torch nor an export, so it is cheap enough for every point of the curve,
+and it also works for a sponsor's own module. A program returns only a loss and whether it was right, so the curve of a
+model that writes text shows the loss. `assessment` measures such a model's real metric once, after training.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Self
+
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, score_samples
+from hydra_node.compute.engine.model import FlatModel, Score
+from hydra_node.compute.inputs import open_samples
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.evaluation.curve import MAX_SAMPLES, Criterion, CurvePoint, ValidationCurve
+from hydra_node.evaluation.metrics import Metric, Prediction
+from hydra_node.evaluation.results import Baseline
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe
+from hydra_node.models.saving import read_recipe
+
+
+@dataclass(frozen=True)
+class CheckpointScorer:
+    """A job's `model` with its validation `samples`. All methods block."""
+
+    model: FlatModel
+    samples: SampleSource
+    recipe: Recipe
+    baseline: Baseline | None
+
+    @classmethod
+    def of(cls, ipfs: IpfsClient, model: FlatModel, baseline: Baseline | None = None) -> Self:
+        """Open the validation split of a model's job. Raises StorageError."""
+        program = model.program
+        _, held_out = open_samples(ipfs, program).split(program.spec)
+        return cls(model, held_out.head(MAX_SAMPLES), read_recipe(program), baseline)
+
+    def extend(self, curve: ValidationCurve, parameters: Vector, step: int) -> ValidationCurve:
+        """Load the `parameters` after `step` all-reduce steps into the model, and add their point to a curve."""
+        program = self.model.program
+        self.model.load(parameters)
+        checkpoint = cid_of(b"".join(checkpoint_buffers(program, parameters, step)))
+        figures = self._measure(list(score_samples(self.model, self.samples)))
+        point = CurvePoint(step * program.spec.inner_steps, str(checkpoint), **figures)
+        return ValidationCurve(curve.points, len(self.samples), self._criterion(), self.baseline).with_point(point)
+
+    def _measure(self, scores: list[Score]) -> dict[str, float | None]:
+        """Return the fields of a `CurvePoint` that follow from the score of each sample."""
+        from hydra_node.evaluation.statistics import estimate  # only a sponsor's installation has SciPy
+
+        # A stranger's program can return any numbers.
+        scores = [each for each in scores if each.targets > 0]
+        if not scores or not all(math.isfinite(value) for each in scores for value in each):
+            return {"loss": None}
+        loss = estimate(Metric.LOSS, [Prediction(each.loss, each.targets) for each in scores])
+        if isinstance(self.recipe, NetworkRecipe) and self.recipe.output_scaling:
+            scale, _ = self.recipe.output_scaling
+            error = estimate(Metric.RMSE, [Prediction(abs(each.loss) * scale**2, 1) for each in scores])
+            return {"loss": loss.value, "rmse": error.value, "low": error.low, "high": error.high}
+        if self._has_accuracy():
+            accuracy = estimate(Metric.ACCURACY, [Prediction(abs(each.correct), each.targets) for each in scores])
+            return {"loss": loss.value, "accuracy": accuracy.value, "low": accuracy.low, "high": accuracy.high}
+        return {"loss": loss.value, "low": loss.low, "high": loss.high}
+
+    def _has_accuracy(self) -> bool:
+        """Return whether the model is a classifier. The share of correct tokens would flatter one that writes text."""
+        if isinstance(self.recipe, ModuleRecipe):
+            return all("correct" in graphs.evaluation.outputs for graphs in self.model.program.graphs.values())
+        if isinstance(self.recipe, NetworkRecipe):
+            return not self.recipe.output_scaling
+        return not self.recipe.task.generates
+
+    def _criterion(self) -> Criterion:
+        if self.model.program.spec.repeats:
+            return Criterion.LATEST
+        is_classifier = self._has_accuracy() and not isinstance(self.recipe, ModuleRecipe)
+        return Criterion.ACCURACY if is_classifier else Criterion.LOSS

@@ -1,0 +1,203 @@
+"""Score exported models on the same rows of a test set, by class and by group. All functions block."""
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+from msgspec.structs import replace
+from sklearn.metrics import confusion_matrix
+
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.readers import Report
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.evaluation import groups, statistics, wanted
+from hydra_node.evaluation.groups import Members
+from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
+from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
+from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
+from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome, Slice
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.exported.free_model import FREE_MODEL_FILE
+from hydra_node.models.options import InvalidRequestError
+from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
+
+MAX_CONFUSED_CLASSES = 20
+OTHER_CLASSES = "(others)"
+
+
+class Contender(NamedTuple):
+    """An exported model that is to be scored.
+
+    Attributes:
+        name: What the results call the model, such as "job 2".
+        folder: The export.
+        job: The number of the model's job, if it is a paid one.
+        training: The dataset of the model's job, in which test rows are looked for. None if it is not at hand.
+        held_out: The indices of the rows of `training` from which the model has not learned.
+        balanced_by: The columns by which the job has balanced its training.
+    """
+
+    name: str
+    folder: Path
+    job: int | None = None
+    training: sharded.DatasetReader | None = None
+    held_out: Collection[int] = ()
+    balanced_by: Sequence[str] = ()
+
+
+class _Run(NamedTuple):
+    """What a model has made of the test rows."""
+
+    contender: Contender
+    metric: Metric
+    rows: HoldoutRows
+    predictions: list[Prediction]
+
+
+def measure(ipfs: IpfsClient, contenders: Sequence[Contender], holdout: Holdout, report: Report) -> list[Outcome]:
+    """Return the outcome of each model on the same rows. Every further model is compared with the first.
+
+    Raises:
+        InvalidDataError: The test set does not fit a model's training data.
+        InvalidRequestError: The models have different tasks.
+        UnsupportedModelError: A model is a sponsor's own module, or cannot be run.
+    """
+    recipes = [_read_recipe(each) for each in contenders]
+    with open_holdout(ipfs, holdout, recipes[-1].columns, report) as table:
+        # Every mistake of the user is found before the first model runs.
+        readings = [HoldoutRows.read(table, recipe.columns, holdout.only_rows) for recipe in recipes]
+        _require_one_task(contenders, recipes, readings)
+        latest = readings[-1]
+        groupings = latest.groupings(holdout.group_by)
+        runs = [_run(*each) for each in zip(contenders, recipes, readings, strict=True)]
+
+    common = [row for row in range(len(latest.places)) if all(run.predictions[row].size for run in runs)]
+    if not common:
+        raise InvalidRequestError("every test row is empty or too long for the model", remedy="use another test set")
+    label = next((column.name for column in with_role(latest.trained, "label")), "")
+    parts = groups.divide(common, groups.by_name(label, latest.classes), groupings)
+    first, *others = runs
+    name = "the held-out rows" if holdout.only_rows else Path(str(holdout.source)).name
+    return [_outcome(name, parts, first, None), *(_outcome(name, parts, run, first) for run in others)]
+
+
+def _read_recipe(contender: Contender) -> KnownRecipe:
+    file = contender.folder / RECIPE_FILE
+    if not file.is_file():
+        raise UnsupportedModelError(
+            f"{contender.folder} has no {RECIPE_FILE}",
+            expected="a job's number, or a folder that Hydra has exported",
+            remedy="export the model again",
+        )
+    recipe = decode_recipe(file.read_bytes())
+    if isinstance(recipe, ModuleRecipe) or not recipe.columns:
+        raise UnsupportedModelError(
+            f"only its sponsor's own code can run the model of {contender.name} on a file",
+            remedy="load it with Job.load_into, and evaluate it in Python",
+        )
+    return recipe
+
+
+def _require_one_task(
+    contenders: Sequence[Contender], recipes: Sequence[KnownRecipe], readings: Sequence[HoldoutRows]
+) -> None:
+    tasks = []
+    for recipe, rows in zip(recipes, readings, strict=True):
+        targets = [name for name, column in rows.columns.items() if column.role in ("label", "completion")]
+        tasks.append(f"the {metric_of(recipe)} of {', '.join(map(repr, targets)) or 'a text'}")
+    if len(set(tasks)) > 1:
+        described = ", ".join(f"{each.name} is judged by {task}" for each, task in zip(contenders, tasks, strict=True))
+        raise InvalidRequestError(f"the models cannot be compared: {described}", remedy="evaluate them one by one")
+
+
+def _run(contender: Contender, recipe: KnownRecipe, rows: HoldoutRows) -> _Run:
+    classes = next((column.names for column in rows.columns.values() if column.role == "label"), ())
+    return _Run(contender, metric_of(recipe), rows, predict(contender.folder, recipe, rows, classes=classes))
+
+
+def _score_slices(parts: Sequence[Members], run: _Run, reference: _Run | None) -> list[Slice]:
+    """Return the score of each part, of which the first has all rows, with its change from any `reference`."""
+
+    def within(part: Members, scored: _Run) -> list[Prediction]:
+        return [scored.predictions[row] for row in part.rows]
+
+    metric = run.metric
+    slices = [
+        Slice(each.name, each.kind, len(each.rows), statistics.estimate(metric, within(each, run))) for each in parts
+    ]
+    if reference is None:
+        return slices
+    overall, *changes = (statistics.compare(metric, within(part, run), within(part, reference)) for part in parts)
+    # The comparison on all rows is the one question that was asked beforehand, so the groups must not dilute it.
+    changes = [overall, *(statistics.control_false_discoveries(metric, changes) if changes else ())]
+    return [replace(each, change=change) for each, change in zip(slices, changes, strict=True)]
+
+
+def _find_warnings(run: _Run, scored_rows: int) -> list[str]:
+    contender = run.contender
+    overlap = run.rows.count_in(contender.training, contender.held_out) if contender.training else 0
+    warnings = run.rows.warnings(overlap)
+    if not contender.training:
+        warnings.append("it is unknown whether the model was trained on any of the test rows")
+    if skipped := len(run.predictions) - scored_rows:
+        warnings.append(f"left out {skipped:,} test row(s) that are empty, or whose prompt is too long")
+    return warnings
+
+
+def _outcome(test: str, parts: Sequence[Members], run: _Run, reference: _Run | None) -> Outcome:
+    contender = run.contender
+    training = contender.training
+    overall, *slices = _score_slices(parts, run, reference)
+    slices.sort(key=lambda each: (run.metric.sign * each.score.value, -each.rows, each.name))
+    large = [each for each in slices if each.rows >= MIN_ROWS]
+
+    conditions = {part.name: part.conditions for part in parts}
+    balance_by = []
+    if large and run.metric.sign * (overall.score.value - large[0].score.value) > 0:
+        weakest = conditions[large[0].name]
+        if training is None or not wanted.has_fair_share(weakest, training):
+            balance_by = wanted.suggest_balance(weakest, contender.balanced_by)
+
+    scored = [run.predictions[row] for row in parts[0].rows]
+    confusion = None
+    weak = []
+    if run.rows.classes:
+        confusion = count_confusions([each.truth for each in scored], [each.answer for each in scored])
+        weak = [(conditions[each.name], each.score) for each in large if each.score.value < 1]
+    # The training data is the likely reference of the next campaign, which keeps its group columns too.
+    collected = [*run.rows.trained, *(training.columns if training else ())]
+    unchecked = [str(each) for group, _ in weak[:1] for each in group if not wanted.is_checkable(each, collected)]
+    return Outcome(
+        job=contender.job,
+        model=contender.name,
+        is_free_model=(contender.folder / FREE_MODEL_FILE).is_file(),
+        reference=reference.contender.name if reference else "",
+        test=test,
+        metric=run.metric,
+        overall=overall,
+        slices=slices,
+        has_failed=gives_one_answer(scored),
+        worst=large[0] if large else None,
+        confusion=confusion,
+        balance_by=balance_by,
+        wants=wanted.suggest(weak, overall.score.value, collected),
+        uncheckable=unchecked,
+        warnings=_find_warnings(run, overall.rows),
+    )
+
+
+def count_confusions(actual: Sequence[str], predicted: Sequence[str]) -> Confusion:
+    """Count the rows by actual and predicted class. Of too many classes, those with the most mistakes are kept."""
+    mistakes = Counter(name for pair in zip(actual, predicted, strict=True) if pair[0] != pair[1] for name in pair)
+    ranked = sorted({*actual, *predicted}, key=lambda name: (-mistakes[name], name))
+    classes = sorted(ranked[:MAX_CONFUSED_CLASSES])
+    others = len(classes)
+    numbers = {name: number for number, name in enumerate(classes)}
+    numbered = [[numbers.get(name, others) for name in names] for names in (actual, predicted)]
+    counts = confusion_matrix(*numbered, labels=np.arange(others + 1))
+    if len(ranked) > len(classes):
+        return Confusion([*classes, OTHER_CLASSES], counts.tolist())
+    return Confusion(classes, counts[:others, :others].tolist())

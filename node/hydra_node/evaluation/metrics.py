@@ -1,0 +1,130 @@
+"""The metrics of Hydra's tasks, and the plain data in which scores and comparisons are reported."""
+
+from collections.abc import Sequence
+from enum import StrEnum, auto
+from typing import NamedTuple
+
+import msgspec
+
+from hydra_node.system.terminal import format_number
+
+
+class Metric(StrEnum):
+    """The figure by which a task is judged. Each one is a sum over the rows, divided by another such sum."""
+
+    ACCURACY = "accuracy"
+    """The share of the rows whose class is predicted correctly."""
+    RMSE = "root mean squared error"
+    """For regression, in the unit of the label."""
+    BITS_PER_BYTE = "bits per byte"
+    """For language models. Unlike the loss per token, it can be compared between models with different tokenizers."""
+    WORD_ERROR = "word error"
+    """For transcription: the substituted, missing and inserted words for each word that was said."""
+    LOSS = "loss"
+    """The training objective, which stands in for the task's metric where that is too costly or unknown."""
+
+    @property
+    def sign(self) -> int:
+        """1 if a higher value is better, and otherwise -1."""
+        return 1 if self is Metric.ACCURACY else -1
+
+    @property
+    def is_percentage(self) -> bool:
+        """Whether people read the metric in percent."""
+        return self in (Metric.ACCURACY, Metric.WORD_ERROR)
+
+    def format_value(self, value: float) -> str:
+        """Format a value of the metric for display, such as `84.2%`."""
+        return f"{value:.1%}" if self.is_percentage else format_number(value)
+
+    def format_difference(self, difference: float) -> str:
+        """Format the difference between two values for display, such as `+3.1 points`."""
+        return f"{100 * difference:+.1f} points" if self.is_percentage else format_number(difference, sign="+")
+
+
+class Prediction(NamedTuple):
+    """What a model has made of one row.
+
+    Attributes:
+        total: The row's part of the metric's numerator: 1 for a correct class, the squared error of a number, the bits
+            of a text, or the errors in a transcript.
+        size: The row's part of the denominator: 1, the bytes of a text, or the words of a transcript. A row of size 0
+            could not be scored, for example because it is empty.
+        answer: The model's class, number or text. A language model writes a text for only a few rows.
+        truth: The answer that the row itself has.
+        prompt: What a language model has read before it wrote its `answer`.
+    """
+
+    total: float
+    size: float
+    answer: str = ""
+    truth: str = ""
+    prompt: str = ""
+
+
+UNSCORED = Prediction(0, 0)
+
+
+def predict_label(answer: str | float, truth: str | float) -> Prediction:
+    """Return the prediction for a row whose label is `truth`. A class is given by its name, and a number as a float."""
+    total = answer == truth if isinstance(answer, str) else (answer - float(truth)) ** 2
+    return Prediction(float(total), 1, str(answer), str(truth))
+
+
+def gives_one_answer(predictions: Sequence[Prediction]) -> bool:
+    """Return whether a model has given the same answer for all rows, although their true answers differ."""
+    scored = [each for each in predictions if each.size]
+    return len({each.answer for each in scored}) == 1 and len({each.truth for each in scored}) > 1
+
+
+class Estimate(msgspec.Struct, frozen=True):
+    """A metric's `value` on some `rows`, and its 95% interval. Too few or identical errors allow no interval."""
+
+    value: float
+    low: float | None
+    high: float | None
+    rows: int
+
+    def format_interval(self, metric: Metric) -> str:
+        """Format the interval for display, such as `70.1% to 79.5%`."""
+        if self.low is None or self.high is None:
+            return "no interval"
+        return f"{metric.format_value(self.low)} to {metric.format_value(self.high)}"
+
+    def format(self, metric: Metric) -> str:
+        """Format the estimate for display, such as `75.0% (70.1% to 79.5%) on 300 rows`."""
+        rows = "1 row" if self.rows == 1 else f"{self.rows:,} rows"
+        return f"{metric.format_value(self.value)} ({self.format_interval(metric)}) on {rows}"
+
+
+class Verdict(StrEnum):
+    """What a paired test says of a model, beside another model on the same rows."""
+
+    BETTER = auto()
+    WORSE = auto()
+    WITHIN_CHANCE = "within chance"
+
+
+class Change(msgspec.Struct, frozen=True):
+    """The comparison of a model with a reference model on the same rows.
+
+    Attributes:
+        reference: The score of the reference model.
+        difference: The model's score minus that of the reference.
+        margin: Half the width of the difference's 95% interval, or None if the rows allow no interval.
+        p_value: The probability of so large a difference between two equally good models.
+        verdict: Whether the difference is real, at a significance level of 5%.
+    """
+
+    reference: Estimate
+    difference: float
+    margin: float | None
+    p_value: float
+    verdict: Verdict
+
+    def format(self, metric: Metric) -> str:
+        """Format the difference with its interval for display, such as `+3.1 points, give or take 4.0 points`."""
+        text = metric.format_difference(self.difference)
+        if self.margin is None:
+            return text
+        return f"{text}, give or take {metric.format_difference(self.margin).removeprefix('+')}"

@@ -1,0 +1,161 @@
+"""What is known about a job and its model, as plain data that records and pages can hold without importing SciPy."""
+
+from enum import StrEnum, auto
+
+import msgspec
+
+from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction
+
+MIN_ROWS = 10
+"""A smaller slice is listed, but never called the worst: one of many tiny ones would always be, by chance."""
+
+
+class Baseline(msgspec.Struct, frozen=True, kw_only=True):
+    """The best free model for a job's data: one that scikit-learn fits in seconds.
+
+    Attributes:
+        method: The kind of model, such as "character n-grams".
+        metric: What the scores measure.
+        score: The cross-validated score, which estimates how the model that is fitted on all rows does on new ones.
+        held_out: The score on the job's held-out rows, when the model is fitted on the job's training rows.
+        untrained: How the job's own model compares with the free model before any training.
+        has_failed: Whether the free model gives one answer for everything.
+    """
+
+    method: str
+    metric: Metric
+    score: Estimate
+    held_out: Estimate
+    untrained: Change | None = None
+    has_failed: bool = False
+
+
+class Validation(msgspec.Struct, frozen=True, kw_only=True):
+    """What the plan of a job has prepared for judging its model. It stays on the sponsor's machine.
+
+    Attributes:
+        samples: The number of the job's validation samples. A long text gives several.
+        dataset: The CID of the sponsor's dataset. Empty for the samples of a sponsor's own module.
+        rows: The indices of the held-out rows in that dataset on which the model is assessed.
+        share: The sponsor's `validation_split`, or None for the default.
+        speakers: For speech, the number of speakers of whom the job trains on no recording.
+        caveat: What limits the meaning of a score on these rows, as a clause for the sponsor. Usually empty.
+        baseline: The best free model, if the task has one.
+        baseline_predictions: The free model's prediction for each of `rows`, from a fit that has not seen them.
+        free_model: The free model that is fitted on all rows, as the contents of its exported file.
+        may_export_baseline: Whether the sponsor has left the choice of the model to Hydra.
+    """
+
+    samples: int = 0
+    dataset: str = ""
+    rows: tuple[int, ...] = ()
+    share: float | None = None
+    speakers: int = 0
+    caveat: str = ""
+    baseline: Baseline | None = None
+    baseline_predictions: tuple[Prediction, ...] = ()
+    free_model: bytes = b""
+    may_export_baseline: bool = False
+
+
+class Example(msgspec.Struct, frozen=True):
+    """What the `untrained` and the `trained` model write for a held-out row, which has this `prompt` and `truth`."""
+
+    prompt: str
+    truth: str
+    untrained: str
+    trained: str
+
+
+class Assessment(msgspec.Struct, frozen=True, kw_only=True):
+    """How a trained model compares with what is free, on the rows that its job has held out.
+
+    Attributes:
+        metric: What the scores measure.
+        trained: The score of the trained model.
+        change: The comparison with the `baseline` or, if the task has no free model, with the untrained model.
+        baseline: The best free model, if the task has one.
+        has_failed: Whether the trained model gives one answer for everything.
+        prefers_baseline: Whether the free model is the safer choice of the two.
+        exports_baseline: Whether the export holds the free model. It does not if the sponsor has named a model.
+        speakers: For speech, the number of held-out speakers.
+        caveats: What limits the meaning of these scores, as clauses for the sponsor.
+        examples: A few texts that both models have written. They quote the data, so no export contains them.
+    """
+
+    metric: Metric
+    trained: Estimate
+    change: Change
+    baseline: Baseline | None = None
+    has_failed: bool = False
+    prefers_baseline: bool = False
+    exports_baseline: bool = False
+    speakers: int = 0
+    caveats: list[str] = []
+    examples: list[Example] = []
+
+
+class SliceKind(StrEnum):
+    """What the rows of a slice share. A subgroup is a class within a group, or the intersection of groups."""
+
+    ALL = auto()
+    CLASS = auto()
+    GROUP = auto()
+    SUBGROUP = auto()
+
+
+class Slice(msgspec.Struct, frozen=True):
+    """The score on the test rows that meet some conditions, such as "sex=Female, income=high"."""
+
+    name: str
+    kind: SliceKind
+    rows: int
+    score: Estimate
+    change: Change | None = None
+
+
+class Confusion(msgspec.Struct, frozen=True):
+    """`counts[i][j]` rows of `classes[i]` were predicted as `classes[j]`."""
+
+    classes: list[str]
+    counts: list[list[int]]
+
+
+class Outcome(msgspec.Struct, frozen=True, kw_only=True):
+    """How an exported model did on a test set.
+
+    Attributes:
+        job: The job's number, or None for a local run or a folder.
+        model: The model's name, such as "job 2" or the name of its folder.
+        is_free_model: Whether the model is a free one, which was exported in place of a trained one.
+        reference: The name of the model with which this one was compared on the same rows, or "".
+        test: The name of the test set, without its folder.
+        metric: "accuracy", "root mean squared error", "bits per byte" or "word error".
+        overall: The score on all rows.
+        slices: The score of each class, group and subgroup, the weakest first. Each has a `name`, a `kind`, its number
+            of `rows`, a `score` with `value`, `low` and `high`, and any `change` with `difference` and `verdict`.
+        has_failed: Whether the model has given one answer for all rows.
+        worst: The weakest slice that has at least 10 rows.
+        confusion: For a classifier, which classes it mistakes for which.
+        balance_by: Values for `TrainingOptions.balance_by` that would let the weakest slice count as much as the
+            others. Empty if the job has used them.
+        wants: Values for `CampaignRequest.wants` that ask for what the model is weakest at.
+        uncheckable: Conditions of the weakest slice on columns that the training data lacks.
+        warnings: What limits these results, such as test rows that were also trained on.
+    """
+
+    job: int | None
+    model: str
+    is_free_model: bool = False
+    reference: str = ""
+    test: str
+    metric: Metric
+    overall: Slice
+    slices: list[Slice]
+    has_failed: bool = False
+    worst: Slice | None = None
+    confusion: Confusion | None = None
+    balance_by: list[str] = []
+    wants: list[str] = []
+    uncheckable: list[str] = []
+    warnings: list[str] = []

@@ -1,0 +1,117 @@
+"""Intervals for scores, and paired tests of whether two models differ by more than chance."""
+
+import math
+from collections.abc import Sequence
+
+import numpy as np
+from msgspec.structs import replace
+from numpy.typing import NDArray
+from scipy import stats
+
+from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict
+
+CONFIDENCE = 0.95
+SIGNIFICANCE = 1 - CONFIDENCE
+CROSS_VALIDATION_VARIANCE = 1.5
+"""The factor by which a cross-validated score varies more than a score on as many independent test rows.
+
+The folds share their training rows, so their errors are correlated, and the usual interval is too narrow (Bates, Hastie
+and Tibshirani 2021, arXiv 2104.00673). `benchmarks.intervals` measures the coverage that this factor gives.
+"""
+SELECTION_VARIANCE = 1.5
+"""The factor that allows for a checkpoint having been chosen on the same rows on which it is then scored.
+
+Of ten checkpoints, the best is ahead by chance more often than a single one would be. Ten strongly correlated tests
+count about as much as the square root of their number (Tukey, Ciminera and Heyse 1985), which this factor matches.
+"""
+_QUANTILE = (1 + CONFIDENCE) / 2
+
+
+def estimate(metric: Metric, predictions: Sequence[Prediction], *, variance_factor: float = 1.0) -> Estimate:
+    """Return a metric's value on at least one scored row, with its 95% interval.
+
+    An accuracy gets Wilson's interval, and any other metric that of Student's t.
+
+    Args:
+        metric: The metric that the predictions were made for.
+        predictions: One for each row, all with a size above 0.
+        variance_factor: How many times larger the score's variance is than it would be with independent rows.
+    """
+    values = _linearize(predictions)
+    rows = len(values)
+    mean = float(values.mean())
+    if _counts_correct_rows(metric, predictions):
+        trials = math.ceil(rows / variance_factor)
+        low, high = stats.binomtest(round(mean * trials), trials).proportion_ci(CONFIDENCE, method="wilson")
+        return Estimate(mean, float(low), float(high), rows)
+    root = math.sqrt if metric is Metric.RMSE else float
+    if values.min() == values.max():  # an interval of no width would claim that a few flawless clips prove perfection
+        return Estimate(root(mean), None, None, rows)
+    margin = float(stats.t.ppf(_QUANTILE, rows - 1) * stats.sem(values)) * math.sqrt(variance_factor)
+    # A sponsor's own loss may be negative. No other metric can be.
+    low = mean - margin if metric is Metric.LOSS else max(0.0, mean - margin)
+    return Estimate(root(mean), root(low), root(mean + margin), rows)
+
+
+def compare(
+    metric: Metric, predictions: Sequence[Prediction], reference: Sequence[Prediction], *, variance_factor: float = 1.0
+) -> Change:
+    """Compare a model's `predictions` with those of a `reference` model for the same rows, in the same order.
+
+    Accuracies are compared with McNemar's test, and other metrics with a paired t-test. Pairing removes the variation
+    that comes from some rows being harder than others, so a difference can be real although two intervals overlap.
+    The `variance_factor` makes the test stricter, as in `estimate`.
+    """
+    score, before = estimate(metric, predictions), estimate(metric, reference)
+    differences = _linearize(predictions) - _linearize(reference)
+    rows = len(differences)
+    changed = int(np.count_nonzero(differences))
+    margin = None
+    if _counts_correct_rows(metric, predictions):
+        # One imaginary disagreement keeps a few rows from proving a difference, or from proving that there is none.
+        standard_error = math.sqrt(variance_factor * (changed + 1)) / rows
+        margin = float(stats.norm.ppf(_QUANTILE)) * standard_error
+        p_value = float(2 * stats.norm.sf(abs(differences.mean()) / standard_error))
+    elif np.allclose(differences, differences[0], atol=0):  # without any variance, only a sign test is defined
+        p_value = min(1.0, 2 * 0.5**changed)
+    else:
+        standard_error = math.sqrt(variance_factor) * float(stats.sem(differences))
+        margin = float(stats.t.ppf(_QUANTILE, rows - 1)) * standard_error
+        if metric is Metric.RMSE:  # the differences are those of squares, and a - b = (a^2 - b^2) / (a + b)
+            margin /= score.value + before.value
+        p_value = float(2 * stats.t.sf(abs(differences.mean()) / standard_error, rows - 1))
+    difference = score.value - before.value
+    return Change(before, difference, margin, p_value, _verdict(metric, difference, p_value))
+
+
+def control_false_discoveries(metric: Metric, changes: Sequence[Change]) -> list[Change]:
+    """Return comparisons on several groups of rows, with p-values and verdicts that allow for their number.
+
+    Among forty groups, two equally good models would differ in two at the 5% level (Benjamini and Hochberg 1995).
+    """
+    p_values = np.atleast_1d(stats.false_discovery_control([each.p_value for each in changes])).tolist()
+    return [
+        replace(change, p_value=p_value, verdict=_verdict(metric, change.difference, p_value))
+        for change, p_value in zip(changes, p_values, strict=True)
+    ]
+
+
+def _counts_correct_rows(metric: Metric, predictions: Sequence[Prediction]) -> bool:
+    """Return whether each row is simply right or wrong. A sponsor's own module may count correct tokens instead."""
+    return metric is Metric.ACCURACY and all(each.size == 1 and each.total in (0, 1) for each in predictions)
+
+
+def _linearize(predictions: Sequence[Prediction]) -> NDArray[np.float64]:
+    """Return values whose mean and standard error are those of `sum(total) / sum(size)`, by the delta method."""
+    totals = np.array([each.total for each in predictions], np.float64)
+    sizes = np.array([each.size for each in predictions], np.float64)
+    if (sizes == 1).all():
+        return totals
+    ratio = float(totals.sum() / sizes.sum())
+    return ratio + (totals - ratio * sizes) / float(sizes.mean())
+
+
+def _verdict(metric: Metric, difference: float, p_value: float) -> Verdict:
+    if p_value > SIGNIFICANCE:
+        return Verdict.WITHIN_CHANCE
+    return Verdict.BETTER if metric.sign * difference > 0 else Verdict.WORSE

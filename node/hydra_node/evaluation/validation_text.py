@@ -1,0 +1,135 @@
+"""A job's baseline, validation curve and assessment in words, for the terminal, the model card and the dashboard."""
+
+from hydra_node.evaluation.curve import PATIENCE, Criterion, CurvePoint, ValidationCurve
+from hydra_node.evaluation.metrics import Metric, Verdict
+from hydra_node.evaluation.results import Assessment, Baseline
+from hydra_node.events import Validated
+from hydra_node.models.sample_text import shorten
+from hydra_node.system.terminal import pluralize
+
+NO_IMPROVEMENT = f"because {PATIENCE} checkpoints in a row brought no improvement"
+ONE_ANSWER = "gives the same answer for every row"
+_EXAMPLE_CHARACTERS = 160
+_VERDICTS = {
+    Verdict.BETTER: "is better than",
+    Verdict.WORSE: "is worse than",
+    Verdict.WITHIN_CHANCE: "cannot be told apart from",
+}
+
+
+def describe_baseline(baseline: Baseline) -> str:
+    """Return the free model and its score, such as "character n-grams, accuracy 75.0% (69% to 80%) on 300 rows"."""
+    text = f"{baseline.method}, {baseline.metric} {baseline.score.format(baseline.metric)}"
+    return f"{text}; it {ONE_ANSWER}" if baseline.has_failed else text
+
+
+def warn_of_weak_start(baseline: Baseline, *, is_paid: bool) -> str:
+    """Return a warning for a plan whose untrained model is clearly worse than the free model, or else ""."""
+    start = baseline.untrained
+    if start is None or start.verdict is not Verdict.WORSE or baseline.has_failed:
+        return ""
+    score = baseline.metric.format_value(start.reference.value + start.difference)
+    effort = "paying for training" if is_paid else "training"
+    return (
+        f"warning: {effort} may gain nothing, since the untrained model ({score}) is clearly worse than the free "
+        f"baseline ({baseline.metric.format_value(start.reference.value)})"
+    )
+
+
+def describe_point(curve: ValidationCurve, point: CurvePoint) -> str:
+    """Return a checkpoint's results, such as "validation accuracy 91.2% (87.0% to 94.1%) on 250 rows, loss 0.3012"."""
+    scored = curve.score_at(point)
+    if scored is None:
+        return "validation loss not finite"
+    metric, score = scored
+    text = f"validation {metric} {score.format(metric)}"
+    return text if metric is Metric.LOSS else f"{text}, loss {point.loss:.4f}"
+
+
+def announce(curve: ValidationCurve, point: CurvePoint, job: int | None) -> Validated:
+    """Return the event for one point of a curve."""
+    text = f"step {point.step:,}: {describe_point(curve, point)}"
+    if curve.baseline:
+        text += f" (baseline {curve.baseline.metric.format_value(curve.baseline.held_out.value)})"
+    up_to_it = ValidationCurve(curve.points[: curve.points.index(point) + 1], criterion=curve.criterion)
+    is_best = point == up_to_it.best
+    if is_best and point.step and curve.criterion is not Criterion.LATEST:
+        text += ", the best so far"
+    return Validated(text, point.step, curve.metrics_at(point), is_best, job=job)
+
+
+def describe_results(curve: ValidationCurve, checkpoint: str, assessment: Assessment | None) -> list[str]:
+    """Return the lines that say how good a checkpoint is, and why it was chosen. Empty if nothing was measured."""
+    point = curve.point_of(checkpoint)
+    if assessment:
+        lines = describe_assessment(assessment)
+    elif point:
+        before, after = (describe_point(curve, each) for each in (curve.points[0], point))
+        lines = [f"before training: {before}", f"after training: {after}"]
+    else:
+        return []
+    if point != curve.best or len(curve.points) < 2 or (assessment and assessment.exports_baseline):
+        return lines
+    assert point is not None
+    if not curve.beats_start:
+        lines.append("warning: no checkpoint beats the start; try a lower `lr`, fewer --epochs or more data")
+    if not point.step:
+        lines.append("training has diverged, so this is the model before its first step")
+    elif curve.criterion is Criterion.LATEST:
+        lines.append("this is the latest checkpoint, since the validation split is not balanced like the training")
+    else:
+        checkpoints = pluralize(len(curve.points) - 1, "checkpoint")
+        lines.append(f"step {point.step:,} has the best validation {curve.criterion} of {checkpoints}")
+    return lines
+
+
+def describe_assessment(assessment: Assessment) -> list[str]:
+    """Return the conclusion of an assessment as one sentence, followed by its scores and its warnings."""
+    metric = assessment.metric
+    baseline = assessment.baseline
+    change = assessment.change
+    voices = f" of {pluralize(assessment.speakers, 'speaker')} whom it has not heard" if assessment.speakers else ""
+    lines = [conclude(assessment), f"trained model: {metric} {assessment.trained.format(metric)}{voices}"]
+    if baseline:
+        lines.append(f"free model: {describe_baseline(baseline)}, cross-validated")
+    reference = "free" if baseline else "untrained"
+    lines.append(f"{reference} model on the trained model's rows: {metric} {change.reference.format(metric)}")
+    return lines + [f"warning: {each}" for each in assessment.caveats]
+
+
+def conclude(assessment: Assessment) -> str:
+    """Return one sentence on how the trained model compares with what is free, and on which of them is exported."""
+    baseline = assessment.baseline
+    change = assessment.change
+    remedy = "check the labels, or add rows of the rare answers"
+    if assessment.has_failed and baseline and baseline.has_failed:
+        return f"FAILED: the trained model {ONE_ANSWER}, and so does the free one; {remedy}"
+    reference = f"the free model ({baseline.method})" if baseline else "the untrained model"
+    text = f"the trained model {_VERDICTS[change.verdict]} {reference}: {change.format(assessment.metric)}"
+    if assessment.has_failed:
+        text = f"FAILED: the trained model {ONE_ANSWER}"
+    if not assessment.prefers_baseline:
+        return text
+    is_ahead = assessment.metric.sign * change.difference > 0 and not assessment.has_failed
+    text += "; the free model is the safer choice" if is_ahead else "; the free model wins"
+    return text + (", and is exported" if assessment.exports_baseline else ", but you get the model that you asked for")
+
+
+def describe_examples(assessment: Assessment | None) -> list[str]:
+    """Return lines with a few texts that the untrained and the trained model have written. They quote the data."""
+    lines = []
+    for number, example in enumerate(assessment.examples if assessment else (), 1):
+        lines.append(f"example {number}:")
+        texts = {"prompt": example.prompt} if example.prompt else {}
+        texts |= {"data": example.truth, "untrained": example.untrained, "trained": example.trained}
+        lines += [f"  {name + ':':<11}{shorten(text.strip(), _EXAMPLE_CHARACTERS)}" for name, text in texts.items()]
+    return lines
+
+
+def markdown_table(curve: ValidationCurve, checkpoint: str) -> str:
+    """Return a table with a row for each point of a curve. The row of `checkpoint` is marked."""
+    rows = ["| step | results |", "| --: | --- |"]
+    for point in curve.points:
+        step = f"**{point.step:,} (this model)**" if point.checkpoint == checkpoint else f"{point.step:,}"
+        rows.append(f"| {step} | {describe_point(curve, point)} |")
+    return "\n".join(rows)

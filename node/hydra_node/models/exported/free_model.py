@@ -1,0 +1,123 @@
+"""A free model as plain arrays, which an export stores in `baseline.safetensors`.
+
+A free model is one that scikit-learn fits in seconds on the sponsor's machine. `evaluation.baseline` fits several and
+keeps the best as the job's baseline. scikit-learn can save an estimator only as a pickle, which runs code when it is
+loaded, so the fitted numbers are copied into arrays, from which a few lines of NumPy or ONNX compute the same scores.
+"""
+
+import json
+import unicodedata
+from dataclasses import dataclass, field
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, Self
+
+import numpy as np
+import safetensors.numpy
+from numpy.typing import NDArray
+
+from hydra_node.errors import UnsupportedModelError
+
+FREE_MODEL_FILE = "baseline.safetensors"
+NGRAM_LENGTHS = (1, 5)
+MAX_NGRAM_CHARACTERS = 2000
+"""The length to which a text is cut before its n-grams are counted."""
+LEAF = -1
+"""The entry of the array `feature` for a node of a tree that has no children."""
+
+
+class FreeMethod(StrEnum):
+    """The kinds of free model, by the names under which a sponsor reads of them."""
+
+    NGRAMS = "character n-grams"
+    EMBEDDINGS = "frozen embeddings"
+    BOOSTING = "gradient boosting"
+    LINEAR = "linear regression on the inputs"
+
+
+@dataclass(frozen=True)
+class FreeModel:
+    """A fitted free model, which maps features to one score for each class, or to one number.
+
+    Attributes:
+        method: The kind of model, which determines the features and the arrays.
+        arrays: Every model has a `bias` of shape (outputs,). Boosting adds the nodes of all trees, as the arrays
+            `feature`, `threshold`, `left`, `right` and `value`, and for each tree its `root` node and its `output`.
+            Any other method adds a `weight` of shape (outputs, features), and n-grams also their `idf` (features,).
+        classes: The name of each output. Empty for a regression.
+        ngrams: For character n-grams, the n-gram that each feature counts.
+    """
+
+    method: FreeMethod
+    arrays: dict[str, NDArray[Any]]
+    classes: list[str] = field(default_factory=list)
+    ngrams: list[str] = field(default_factory=list)
+
+    @classmethod
+    def read(cls, folder: Path) -> Self | None:
+        """Return the free model in an exported folder, or None if the folder holds a trained model.
+
+        Raises:
+            UnsupportedModelError: The file is damaged.
+        """
+        file = folder / FREE_MODEL_FILE
+        if not file.is_file():
+            return None
+        try:
+            with safetensors.safe_open(file, framework="numpy") as opened:
+                metadata = opened.metadata() or {}
+                classes, ngrams = json.loads(metadata["classes"]), json.loads(metadata["ngrams"])
+            return cls(FreeMethod(metadata["method"]), safetensors.numpy.load_file(file), classes, ngrams)
+        except (safetensors.SafetensorError, KeyError, ValueError) as error:
+            raise UnsupportedModelError(f"cannot read {file}: {error}", remedy="export the model again") from error
+
+    def to_bytes(self) -> bytes:
+        """Return the contents of the file that `read` reads."""
+        metadata = {"method": self.method.value, "classes": json.dumps(self.classes), "ngrams": json.dumps(self.ngrams)}
+        arrays = {name: np.ascontiguousarray(each) for name, each in self.arrays.items()}
+        return safetensors.numpy.save(arrays, metadata)
+
+    def predict(self, features: Any) -> list[str] | list[float]:
+        """Return the class name or the number for each row of `features`, a dense or sparse matrix (N, features)."""
+        if self.method is FreeMethod.BOOSTING:
+            scores = self._sum_trees(features)
+        else:
+            scores = features @ self.arrays["weight"].T + self.arrays["bias"]
+        if self.classes:
+            return [self.classes[index] for index in scores.argmax(axis=1)]
+        return [float(each) for each in scores[:, 0]]
+
+    def count_ngrams(self, texts: list[str]) -> Any:
+        """Return the features of texts for a model of character n-grams, as a sparse matrix (texts, features)."""
+        vectorizer = ngram_vectorizer(vocabulary=self.ngrams)
+        vectorizer.idf_ = self.arrays["idf"]
+        return vectorizer.transform(texts)
+
+    def _sum_trees(self, features: NDArray[np.float32]) -> NDArray[np.float64]:
+        arrays = self.arrays
+        scores = np.tile(arrays["bias"].astype(np.float64), (len(features), 1))
+        for root, output in zip(arrays["root"], arrays["output"], strict=True):
+            nodes = np.full(len(features), root)
+            while len(rows := np.flatnonzero(arrays["feature"][nodes] != LEAF)):
+                inner = nodes[rows]
+                goes_left = features[rows, arrays["feature"][inner]] <= arrays["threshold"][inner]
+                nodes[rows] = np.where(goes_left, arrays["left"][inner], arrays["right"][inner])
+            scores[:, output] += arrays["value"][nodes]
+        return scores
+
+
+def ngram_vectorizer(**options: Any) -> Any:
+    """Return a scikit-learn `TfidfVectorizer` for character n-grams, with further `options`.
+
+    The code on a model's card, in `free_usage`, must count n-grams in the same way.
+    """
+    from sklearn.feature_extraction.text import TfidfVectorizer  # the base installation lacks scikit-learn
+
+    return TfidfVectorizer(
+        analyzer="char_wb",
+        ngram_range=NGRAM_LENGTHS,
+        sublinear_tf=True,
+        preprocessor=lambda text: unicodedata.normalize("NFKC", text[:MAX_NGRAM_CHARACTERS]).casefold(),
+        dtype=np.float32,
+        **options,
+    )

@@ -1,0 +1,172 @@
+"""The two models of which a job exports one: its trained model, and its free baseline."""
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.inputs import open_program
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.datasets import sharded
+from hydra_node.errors import HydraError
+from hydra_node.evaluation.results import Assessment
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.exported.free_model import FREE_MODEL_FILE, FreeMethod
+from hydra_node.models.recipe import ADAPTER_FOLDER, RECIPE_FILE, ModuleRecipe, Recipe
+from hydra_node.models.saving import read_recipe, save_model
+from hydra_node.models.splitting import split_dataset
+from hydra_node.roles.sponsor.jobs import records
+from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
+from hydra_node.system import filesystem
+
+if TYPE_CHECKING:
+    from hydra_node.evaluation.comparison import Contender
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass
+class Candidates:
+    """Builds a job's models in a `scratch` folder when they are first needed, and chooses between them.
+
+    Create it with `open_candidates`. All methods and properties block.
+
+    Attributes:
+        ipfs: Provides the job's files.
+        trained: The checkpoint to consider.
+        scratch: An empty folder.
+        home: Hydra's home, in which a paid job's assessment is kept. None for a local run.
+        wants_trained: Whether the sponsor has asked for this very checkpoint, whatever the baseline scores.
+    """
+
+    ipfs: IpfsClient
+    trained: TrainedModel
+    scratch: Path
+    home: Path | None = None
+    wants_trained: bool = False
+
+    @cached_property
+    def program(self) -> Program:
+        """The job's program."""
+        return open_program(self.ipfs, self.trained.spec)
+
+    @cached_property
+    def recipe(self) -> Recipe:
+        """How the job's model is rebuilt and run."""
+        return read_recipe(self.program)
+
+    @cached_property
+    def trained_folder(self) -> Path:
+        """The trained model, as an export without its card and its script."""
+        return self._save("trained", read_trained(self.ipfs, self.trained, self.program))
+
+    @cached_property
+    def baseline_folder(self) -> Path:
+        """The free model or, if the job has none, the untrained model, in the same form as `trained_folder`."""
+        validation = self.trained.validation
+        if not (validation and validation.baseline):
+            return self._save("untrained", self.program.read_parameters())
+        needs_pretrained_model = validation.baseline.method == FreeMethod.EMBEDDINGS
+        folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
+        filesystem.discard(folder / ADAPTER_FOLDER)
+        (folder / FREE_MODEL_FILE).write_bytes(validation.free_model)
+        return folder
+
+    @cached_property
+    def assessment(self) -> Assessment | None:
+        """How the trained model compares with the baseline. None unless this machine has planned held-out rows."""
+        checkpoint = str(self.trained.checkpoint)
+        found = records.load_assessment(self.home, checkpoint) if self.home else None
+        if found is None:
+            try:
+                found = self._assess()
+            except HydraError as error:  # the sponsor has paid for the trained model, and must still get it
+                _log.warning("taking the trained model, since it cannot be compared with the baseline: %s", error)
+            if found and self.home:
+                records.save_assessment(self.home, checkpoint, found)
+        if found and self.wants_trained:
+            return msgspec.structs.replace(found, exports_baseline=False)
+        return found
+
+    @property
+    def exports_baseline(self) -> bool:
+        """Whether the job's export is the free model."""
+        return bool(self.assessment and self.assessment.exports_baseline)
+
+    @property
+    def chosen_folder(self) -> Path:
+        """The folder of the model that the job exports."""
+        return self.baseline_folder if self.exports_baseline else self.trained_folder
+
+    def contenders(self, *, with_alternative: bool) -> list["Contender"]:
+        """Return the exported model for a comparison on a test set, after the other candidate if that is wanted."""
+        validation = self.trained.validation
+        name = f"job {self.trained.job_id}" if self.trained.job_id else "the model"
+        chosen = self.contender(name, self.chosen_folder)
+        if not (with_alternative and validation and self.assessment):
+            return [chosen]
+        if self.exports_baseline:
+            return [self.contender("the trained model", self.trained_folder), chosen._replace(name=f"{name} (free)")]
+        other = "the free model" if validation.baseline else "the untrained model"
+        return [self.contender(other, self.baseline_folder), chosen]
+
+    def contender(self, name: str, folder: Path) -> "Contender":
+        """Return one of this job's folders for a comparison on a test set, with what its model has learned from."""
+        from hydra_node.evaluation.comparison import Contender  # imports torch
+
+        trained = self.trained
+        data = self._dataset_if_available()
+        held_out: set[int] = set()
+        is_free_model = (folder / FREE_MODEL_FILE).exists()  # which is fitted on the held-out rows too
+        if data and trained.validation and not is_free_model:
+            training = split_dataset(data, trained.validation.share).training
+            held_out = set(range(len(data))).difference(training.tolist())
+        return Contender(name, folder, trained.job_id, data, held_out, trained.spec.provenance.balanced_by)
+
+    def _dataset_if_available(self) -> sharded.DatasetReader | None:
+        try:
+            return sharded.open_dataset(self.ipfs, Cid.parse(self.trained.spec.provenance.dataset))
+        except HydraError as error:  # validators keep only the preprocessed samples
+            _log.debug("the job's dataset is unavailable: %s", error)
+            return None
+
+    def _assess(self) -> Assessment | None:
+        validation = self.trained.validation
+        recipe = self.recipe
+        if not (validation and validation.rows) or isinstance(recipe, ModuleRecipe):
+            return None
+        from hydra_node.evaluation.assessment import EXAMPLES, assess
+        from hydra_node.evaluation.predictions import metric_of, predict  # imports torch
+
+        data = sharded.open_dataset(self.ipfs, Cid.parse(validation.dataset))
+        trained = predict(self.trained_folder, recipe, data.read(validation.rows), generations=EXAMPLES)
+        reference = list(validation.baseline_predictions)
+        if not validation.baseline:
+            reference = predict(self.baseline_folder, recipe, data.read(validation.rows), generations=EXAMPLES)
+        return assess(metric_of(recipe), validation, trained, reference)
+
+    def _save(self, name: str, parameters: Vector | None) -> Path:
+        """Create a folder with the job's recipe and, if there are `parameters`, the job's model with those."""
+        folder = self.scratch / name
+        filesystem.discard(folder)  # an earlier attempt may have failed
+        folder.mkdir()
+        if parameters is not None:
+            save_model(self.program, parameters, folder, is_own=self.trained.is_own)
+        (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(self.recipe))
+        return folder
+
+
+@contextmanager
+def open_candidates(
+    ipfs: IpfsClient, trained: TrainedModel, home: Path | None = None, *, wants_trained: bool = False
+) -> Iterator[Candidates]:
+    """Yield the `Candidates` of a checkpoint, whose folders are deleted on exit. See that class for the arguments."""
+    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
+        yield Candidates(ipfs, trained, scratch, home, wants_trained)

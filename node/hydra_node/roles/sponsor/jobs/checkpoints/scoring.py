@@ -1,0 +1,75 @@
+"""Add the checkpoints that this machine has kept of a paid job to the job's validation curve."""
+
+import logging
+
+import joblib
+
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError
+from hydra_node.compute.inputs import open_program
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
+from hydra_node.evaluation.results import Baseline
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.job import checkpoint_limit
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
+from hydra_node.runner.stoppable import run_stoppable
+from hydra_node.system.allocator import release_freed_memory
+
+_SMALL_MODEL_BYTES = 1 << 20  # with torch loaded, looking for its garbage would stop the node for half a second
+
+_log = logging.getLogger(__name__)
+
+
+async def complete_curve(
+    ipfs: IpfsClient,
+    spec: TrainingSpec,
+    folder: RunFolder,
+    baseline: Baseline | None,
+    published: tuple[int, Cid] | None = None,
+) -> None:
+    """Measure what a paid job's curve lacks, and save it point by point. The model is loaded only for that long.
+
+    Args:
+        ipfs: Provides the job's program and samples.
+        spec: The job.
+        folder: Holds its checkpoints and its curve.
+        baseline: The baseline of its plan, if known.
+        published: The all-reduce steps and the CID of the model that a final round has named, if there is one.
+
+    Raises:
+        StorageError: No peer provides the weights or the dataset.
+        InsufficientMemoryError: The model does not fit in memory.
+    """
+
+    def lacks_published() -> bool:
+        return published is not None and not folder.curve().point_of(str(published[1]))
+
+    def measure() -> None:
+        program = open_program(ipfs, spec)
+        threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
+        model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
+        scorer = CheckpointScorer.of(ipfs, model, baseline)
+        while steps := folder.unmeasured(spec):
+            step = steps[0]
+            try:
+                parameters = folder.checkpoints.read_parameters(program, step)
+            except InvalidStateError as error:
+                _log.warning("dropping a checkpoint: %s", error.what)
+                folder.checkpoints.delete(step)
+            else:
+                folder.save_curve(scorer.extend(folder.curve(), parameters, step))
+        if published and lacks_published():
+            step, cid = published
+            parameters = read_checkpoint(program, ipfs.cat(cid, checkpoint_limit(spec)))
+            folder.save_curve(scorer.extend(folder.curve(), parameters, step))
+
+    if not spec.validation_split:
+        return
+    async with folder.turn(Chore.MEASURING):
+        if folder.unmeasured(spec) or lacks_published():
+            await run_stoppable(measure)
+            if spec.frozen_bytes + 4 * spec.parameters > _SMALL_MODEL_BYTES:
+                release_freed_memory()
