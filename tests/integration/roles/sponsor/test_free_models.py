@@ -1,0 +1,128 @@
+"""A default job exports a free model unless training matches it, and that export works without Hydra."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, events
+from hydra_node.evaluation.metrics import Metric, Verdict
+from hydra_node.models.exported.free_model import FreeMethod, FreeModel
+from hydra_node.roles.sponsor.jobs import training_data
+from tests.support.model_cards import predictions, run_card_code, run_script
+from tests.support.training.pretrained import save_model
+
+# Two tiny steps leave a network as bad as it began.
+BARELY = TrainingOptions(steps=2, lr=1e-9)
+
+
+@pytest.fixture
+def seen() -> list[events.Event]:
+    return []
+
+
+@pytest.fixture
+def client(tmp_path: Path, seen: list[events.Event]) -> Client:
+    return Client(Config(home=tmp_path / "home"), on_event=seen.append, confirm=pytest.fail)
+
+
+def table(rule, rows: int, seed: int) -> pd.DataFrame:
+    random = np.random.default_rng(seed)
+    frame = pd.DataFrame(
+        {"x": random.normal(size=rows), "y": random.normal(size=rows), "town": random.choice(["n", "s"], rows)}
+    )
+    return frame.assign(label=rule(frame))
+
+
+def use_as_default(monkeypatch: pytest.MonkeyPatch, model: Path) -> None:
+    monkeypatch.setattr(training_data, "TEXT_MODEL", str(model))
+
+
+def reviews(rows: int, seed: int, words=("apik", "elek", "biasa")) -> pd.DataFrame:
+    random = np.random.default_rng(seed)
+    labels = random.integers(3, size=rows)
+    filler = ["".join(random.choice(list("bcdfghj"), 9)) for _ in range(rows)]
+    texts = [f"{first[:4]} {words[label]} {first[4:]}" for first, label in zip(filler, labels, strict=True)]
+    return pd.DataFrame({"text": texts, "label": np.array(["good", "bad", "so-so"])[labels]})
+
+
+@pytest.mark.parametrize(
+    ("rule", "method"),
+    [
+        (lambda rows: np.where((rows.x > 0) ^ (rows.town == "n"), "yes", "no"), FreeMethod.BOOSTING),
+        (lambda rows: np.select([abs(rows.x) > 1, rows.y > 0], ["far", "up"], "down"), FreeMethod.BOOSTING),
+        (lambda rows: 1000 * (abs(rows.x) > 1) + rows.y, FreeMethod.BOOSTING),
+        (lambda rows: 1000 * rows.x + rows.y, FreeMethod.LINEAR),
+    ],
+    ids=["two classes", "three classes", "steps", "line"],
+)
+def test_a_table_s_free_model_predicts_in_onnx_what_was_reported(client, tmp_path, rule, method) -> None:
+    test = table(rule, 100, 2)
+    exported = client.train_locally(JobRequest(data=table(rule, 300, 1), training=BARELY), tmp_path / "out")
+    assert "the free model wins, and is exported" in exported.message
+    assert FreeModel.read(tmp_path / "out").method is method
+
+    [outcome] = client.evaluate(tmp_path / "out", test=test)
+    answers = np.array(predictions(tmp_path / "out", test))
+    if outcome.metric is Metric.ACCURACY:
+        assert outcome.overall.score.value == np.mean(answers == test.label) > 0.85
+    else:
+        assert outcome.overall.score.value == pytest.approx(np.mean((answers - test.label) ** 2) ** 0.5, rel=0.01)
+        assert outcome.overall.score.value < test.label.std() / 2
+
+
+@pytest.mark.parametrize("words", [("apik", "elek", "biasa"), ("ጥሩ", "መጥፎ", "መካከለኛ")], ids=["Latin", "Ethiopic"])
+def test_n_grams_are_exported_for_a_language_that_the_model_lacks(client, seen, tmp_path, monkeypatch, words) -> None:
+    use_as_default(monkeypatch, save_model("bert", tmp_path / "bert"))
+    out = tmp_path / "out"
+    request = JobRequest(data=reviews(200, 1, words), test=reviews(60, 2, words), training=BARELY)
+    exported = client.train_locally(request, out)
+
+    [plan] = [each for each in seen if isinstance(each, events.Plan)]
+    assert len(plan.message.splitlines()) <= 8 and "baseline: character n-grams, accuracy" in plan.message
+    assert "training may gain nothing" in seen[seen.index(plan) + 1].message
+    assert "the free model wins, and is exported" in exported.message
+    assert "the free model wins" in (out / "README.md").read_text(encoding="utf-8")
+    assert json.loads((out / "metrics.json").read_text())["assessment"]["exports_baseline"]
+    assert {each.suffix for each in out.iterdir()} == {".safetensors", ".json", ".py", ".md"}
+    assert run_script(out, f"xx {words[1]}") == "bad"
+    assert run_card_code(out, "result = [predict(each) for each in inputs]", words) == ["good", "bad", "so-so"]
+    with pytest.raises(HydraError, match="cannot be trained further"):
+        client.plan_job(replace(request, model=out), local=True)
+
+
+def test_frozen_embeddings_are_exported_and_predict_what_was_reported(client, tmp_path, monkeypatch) -> None:
+    use_as_default(monkeypatch, save_model("bert", tmp_path / "bert"))
+    # The embeddings of a tiny, random model could not beat the n-grams, so those get no text.
+    monkeypatch.setattr("hydra_node.evaluation.baseline.text_of", lambda *_: "")
+    test = reviews(40, 2)
+    client.train_locally(JobRequest(data=reviews(200, 1), training=BARELY), tmp_path / "out")
+    assert FreeModel.read(tmp_path / "out").method is FreeMethod.EMBEDDINGS
+    [outcome] = client.evaluate(tmp_path / "out", test=test)
+    answers = run_card_code(tmp_path / "out", "result = [predict(each) for each in inputs]", list(test.text))
+    assert outcome.overall.score.value == np.mean(answers == test.label)
+
+
+def test_a_named_model_is_exported_and_one_command_shows_that_it_is_worse(client, tmp_path) -> None:
+    def rule(rows):
+        return np.where(abs(rows.x) > 0.7, "far", "near")
+
+    request = JobRequest(data=table(rule, 300, 1), training=BARELY)
+    client.train_locally(request, tmp_path / "free")
+    exported = client.train_locally(replace(request, model="mlp"), tmp_path / "named")
+    assert "the free model wins, but you get the model that you asked for" in exported.message
+    assert FreeModel.read(tmp_path / "named") is None
+    _, named = client.evaluate(tmp_path / "free", tmp_path / "named", test=table(rule, 200, 2))
+    assert named.overall.change.verdict is Verdict.WORSE and named.reference == str(tmp_path / "free")
+
+
+def test_a_classifier_that_knows_only_the_common_class_has_failed(client, tmp_path) -> None:
+    rows = table(lambda rows: np.where(np.arange(len(rows)) % 10, "common", "rare"), 400, 1).assign(x=0.0, town="n")
+    exported = client.train_locally(
+        JobRequest(model="mlp", data=rows, training=TrainingOptions(steps=20)), tmp_path / "out"
+    )
+    assert "FAILED: the trained model gives the same answer for every row" in exported.message
+    assert "FAILED" in (tmp_path / "out" / "README.md").read_text(encoding="utf-8")

@@ -1,0 +1,106 @@
+"""A job exports its trained model only if the held-out rows support that, and its report claims no more than they do."""
+
+import numpy as np
+import pytest
+
+from hydra_node.evaluation import statistics
+from hydra_node.evaluation.assessment import assess
+from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict, predict_label
+from hydra_node.evaluation.results import Assessment, Baseline, Validation
+from hydra_node.evaluation.validation_text import conclude, describe_assessment, describe_examples
+
+SCORE = Estimate(0.75, 0.7, 0.8, 300)
+
+
+def answers(right: list[bool]) -> list[Prediction]:
+    """Return the predictions for rows of two alternating classes, given which of them are right."""
+    return [predict_label("ab"[(row + (not is_right)) % 2], "ab"[row % 2]) for row, is_right in enumerate(right)]
+
+
+def validation(*, is_named: bool = False, has_failed: bool = False) -> Validation:
+    free = Baseline(
+        method="character n-grams", metric=Metric.ACCURACY, score=SCORE, held_out=SCORE, has_failed=has_failed
+    )
+    return Validation(baseline=free, may_export_baseline=not is_named)
+
+
+def duel(rows: int, wins: int, losses: int, *, is_named: bool = False) -> Assessment:
+    """Assess a trained model that alone is right in `wins` rows, and alone wrong in `losses`."""
+    ties = [True] * (rows - wins - losses)
+    trained, free = ([side] * wins + [not side] * losses + ties for side in (True, False))
+    found = assess(Metric.ACCURACY, validation(is_named=is_named), answers(trained), answers(free))
+    assert found
+    return found
+
+
+def test_a_lead_of_three_rows_in_twenty_is_no_win() -> None:
+    found = duel(20, wins=4, losses=1)
+    assert found.exports_baseline and found.change.verdict is Verdict.WITHIN_CHANCE
+    assert "better" not in conclude(found) and "the free model is the safer choice, and is exported" in conclude(found)
+
+
+@pytest.mark.parametrize(
+    ("rows", "wins", "losses", "exports_trained"),
+    [
+        (20, 0, 0, False),
+        (20, 9, 0, True),
+        (100, 3, 0, True),
+        (100, 17, 13, False),
+        (2000, 41, 40, True),
+        (2000, 40, 41, False),
+    ],
+)
+def test_the_trained_model_must_be_as_good_and_not_possibly_much_worse(rows, wins, losses, exports_trained) -> None:
+    assert duel(rows, wins, losses).exports_baseline is not exports_trained
+
+
+def test_a_named_model_is_exported_with_the_same_sentence() -> None:
+    named, default = duel(100, 2, 20, is_named=True), duel(100, 2, 20)
+    assert default.exports_baseline and not named.exports_baseline
+    opening = "the trained model is worse than the free model (character n-grams): -18.0 points"
+    assert all(
+        conclude(each).startswith(opening) and "the free model wins" in conclude(each) for each in (named, default)
+    )
+
+
+@pytest.mark.parametrize("has_free_failed", [False, True])
+def test_one_answer_for_everything_is_a_failure_however_accurate(has_free_failed: bool) -> None:
+    truths = ["common"] * 95 + ["rare"] * 5
+    constant = [predict_label("common", truth) for truth in truths]
+    guesses = (
+        constant
+        if has_free_failed
+        else [predict_label(("common", "rare")[row > 84], truths[row]) for row in range(100)]
+    )
+    found = assess(Metric.ACCURACY, validation(has_failed=has_free_failed), constant, guesses)
+    assert found and found.has_failed and conclude(found).startswith("FAILED")
+    assert found.exports_baseline or has_free_failed
+
+
+def test_held_out_rows_of_one_class_prove_nothing() -> None:
+    constant = [predict_label("common", "common")] * 30
+    found = assess(Metric.ACCURACY, validation(), constant, constant)
+    assert found and "all held-out rows have the same class" in describe_assessment(found)[-1]
+
+
+def test_a_language_model_is_compared_with_the_untrained_one_and_both_are_quoted() -> None:
+    trained = [Prediction(20 + row % 3, 10, "new\x1b", "truth", "opening") for row in range(30)]
+    untrained = [Prediction(30 + row % 2, 10, "old", "truth", "opening") for row in range(30)]
+    found = assess(Metric.BITS_PER_BYTE, Validation(), trained, untrained)
+    assert found and not found.exports_baseline and not found.has_failed
+    assert (found.trained.value, found.change.reference.value) == pytest.approx((2.1, 3.05))
+    assert "is better than the untrained model" in conclude(found)
+    shown = "\n".join(describe_examples(found))
+    assert "old" in shown and "new" in shown and "\x1b" not in shown
+
+
+@pytest.mark.parametrize(("gain", "fewest", "most"), [(0.0, 0, 10), (0.1, 150, 200)])
+def test_better_is_rare_between_equal_models_and_usual_after_a_gain_of_ten_points(gain, fewest, most) -> None:
+    random = np.random.default_rng(0)
+    called_better = 0
+    for _ in range(200):
+        # The models disagree on 30% of the rows, as two different classifiers of sentiment do.
+        winners = random.choice(3, 300, p=[0.15 + gain / 2, 0.15 - gain / 2, 0.7])
+        ours, theirs = ([Prediction(float(each != loser), 1) for each in winners] for loser in (1, 0))
+        called_better += statistics.compare(Metric.ACCURACY, ours, theirs).verdict is Verdict.BETTER
+    assert fewest <= called_better <= most

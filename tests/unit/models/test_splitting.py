@@ -1,0 +1,83 @@
+"""Whether a row is held out follows from its content, so that the scores of two jobs can be compared."""
+
+from collections.abc import Sequence
+
+import numpy as np
+import pytest
+
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.models.splitting import Split, describe_split, split_dataset
+from tests.support.ipfs.datasets import Memory, create, write_files
+
+SPEECH = (Column("audio", "audio"), Column("text", "text", "completion"), Column("client_id", "text", "unused"))
+
+
+def split_rows(columns: Sequence[Column], rows: list[Row]) -> Split:
+    ipfs = Memory()
+    return split_dataset(sharded.open_dataset(ipfs, sharded.write(ipfs, columns, rows, license_name="none")), None)
+
+
+def recordings(pairs: Sequence[tuple[int, int]]) -> list[Row]:
+    """Return a different clip for each pair of a speaker and a sentence."""
+    return [
+        {"audio": np.full(160, row, np.int16), "text": f"Sentence {sentence}.", "client_id": f"voice {speaker}"}
+        for row, (speaker, sentence) in enumerate(pairs)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("header", "line"),
+    [
+        ("text,label", lambda n: f"this is what person {n} wrote about it,{'ab'[n % 2]}"),
+        ("size,town,label", lambda n: f"{n * n / 7},town {n // 100},{'ab'[n % 2]}"),
+        ("prompt,completion", lambda n: f"what is {n} and one?,it is {n + 1}"),
+    ],
+    ids=["texts", "table", "prompts"],
+)
+def test_adding_and_shuffling_rows_moves_no_old_row(tmp_path, header, line) -> None:
+    def held_out(numbers: list[int]) -> set[int]:
+        data, _ = create(write_files(tmp_path, {"rows.csv": "\n".join([header, *map(line, numbers)])}))
+        split = split_dataset(data, None)
+        assert not split.caveat
+        return {numbers[row] for row in split.validation}
+
+    before = held_out(list(range(200)))
+    after = held_out(np.random.default_rng(0).permutation(900).tolist())
+    assert 10 <= len(before) <= 30 and before == {number for number in after if number < 200}
+
+
+def test_texts_that_differ_in_case_or_spacing_stay_together() -> None:
+    texts = [spelling for n in range(100) for spelling in (f"Caf\u00e9 {n}", f"cafe\u0301  {n} ")]
+    split = split_rows([Column("text", "text")], [{"text": each} for each in texts])
+    assert len(split.validation) and set(split.validation // 2).isdisjoint(split.training // 2)
+
+
+def test_a_few_rows_get_a_validation_row_and_say_that_it_may_move() -> None:
+    splits = [split_rows([Column("x", "number")], [{"x": 9.0 * size + n} for n in range(size)]) for size in range(2, 9)]
+    assert all(len(each.validation) and len(each.training) for each in splits)
+    assert any("cannot be compared" in each.caveat for each in splits)
+
+
+@pytest.mark.parametrize("sentences", [100, 1200], ids=["shared sentences", "own sentences"])
+def test_speech_is_scored_on_other_speakers_and_other_sentences(sentences: int) -> None:
+    pairs = np.array([(row // 40, row % sentences) for row in range(1200)])
+    split = split_rows(SPEECH, recordings(pairs.tolist()))
+    trained, scored = pairs[split.training], pairs[split.validation]
+    assert split.speakers == len(set(scored[:, 0])) > 0
+    assert set(scored[:, 0]).isdisjoint(trained[:, 0]) and set(scored[:, 1]).isdisjoint(trained[:, 1])
+    assert len(trained) > 0.7 * len(pairs)
+    if len(trained) + len(scored) < len(pairs):
+        assert "not training on" in describe_split(split, len(scored))[-1]
+
+
+def test_one_speaker_is_scored_on_other_sentences_with_a_warning() -> None:
+    split = split_rows(SPEECH, recordings([(1, row // 2) for row in range(200)]))
+    assert len(split.validation) and set(split.validation // 2).isdisjoint(split.training // 2)
+    assert not split.speakers and "new voices will do worse" in split.caveat
+
+
+def test_every_word_of_a_closed_set_is_trained_on() -> None:
+    split = split_rows(SPEECH, recordings([(row // 50, row % 10) for row in range(300)]))
+    assert set(split.training % 10) == set(range(10)) and set(split.validation // 50).isdisjoint(split.training // 50)
+    assert "sentences were also trained on" in split.caveat
