@@ -43,7 +43,7 @@ MAINNET = 1
 REWARD = 10**6 * HYDRA  # with a small reward, the usual stake would be worth more hours, and audits would cost less
 PARAMETERS, SAMPLES_PER_S = 1_250_000, 12.0  # like DistilBERT with LoRA on one core
 UNEQUAL = [speed * 4 / 15 for speed in (8, 4, 2, 1)]
-PROCESS_JOB = ("--model=cnn", "--steps=100", "--batch=2048", "--reward=1000 HYDRA")
+PROCESS_JOB = ("--model=cnn", "--steps=100", "--batch=2048", "--reward=1000 HYDRA", "--no-early-stopping")
 
 
 class Case(NamedTuple):

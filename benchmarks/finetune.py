@@ -129,7 +129,7 @@ async def run_without_faults(folder: Path, options: Sequence[str], minutes: floa
             plan = await cluster.event(SPONSOR, "plan")
             epochs = 60 * minutes * plan["samples_per_s"] / plan["train_samples"]
             options = [*options, f"--epochs={epochs}"]
-        await cluster.open_job(*options, f"--out={folder / 'model'}")
+        await cluster.open_job(*options, f"--out={folder / 'model'}", early_stopping=False)
         outcome = await cluster.finish()
         accounts = [outcome.accounts[node.name] for node in trainers]
         report.checks["honest work is paid in full"] = all(each.paid == each.owed > 0 for each in accounts)

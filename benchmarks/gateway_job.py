@@ -66,7 +66,12 @@ async def measure(folder: Path, arguments: argparse.Namespace) -> dict[str, floa
     async with Cluster.start(folder, [], [validator], observe, others=[gateway.name]) as cluster:
         cluster.stall_seconds = WAIT_SECONDS
         await cluster.spawn(gateway, NODE, "gateway", "--web=127.0.0.1:0", "--stake", STAKE, "--yes")
-        job = (f"--model={arguments.model}", f"--data={arguments.data}", f"--steps={arguments.steps}")
+        job = (
+            f"--model={arguments.model}",
+            f"--data={arguments.data}",
+            f"--steps={arguments.steps}",
+            "--no-early-stopping",
+        )
         # With a lower stake, certificates would wait for the replays of a validator that has no core of its own.
         await cluster.open_job(*job, "--min-trainers=1", "--reward=100 HYDRA", "--min-stake=600", browsers=True)
         link = await invitation_link(cluster, gateway)

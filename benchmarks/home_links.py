@@ -194,7 +194,7 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
         "batch": arguments.batch or SCHEDULES[case][1],
         "steps": inner * arguments.outer_steps,
     }
-    keys = {"local_steps": inner, "lr": 2e-3}
+    keys = {"local_steps": inner, "lr": 2e-3, "early_stopping": False}
     if case == "lora":
         options |= {"model": arguments.model, "data": arguments.data, "lora": LORA_RANK}
     else:

@@ -46,7 +46,7 @@ TRAINER, VALIDATOR = "trainer", "validator"
 CHAIN = chains.ChainSpec("anvil", block_time=2, chain_id=84532)
 # The overrides spare the wait for stake to mature, the internet for drand, and a large machine.
 PARAMETERS = Parameters(Profile.TESTNET, maturity_seconds=0, drand_key="", max_memory_bytes=0, max_disk_bytes=0)
-JOB = ("--model=mlp", "--steps=1000000", "--min-trainers=1", "--reward=100 HYDRA", "--yes")
+JOB = ("--model=mlp", "--steps=1000000", "--no-early-stopping", "--min-trainers=1", "--reward=100 HYDRA", "--yes")
 SETTLING_SECONDS = 10
 DAY_SECONDS = 86_400
 

@@ -27,7 +27,7 @@ from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from harness import ray_nodes
 
 MODE = result.Mode.PAID
-JOB = ("--model=cnn", "--batch=2048", "--reward=1000 HYDRA")
+JOB = ("--model=cnn", "--batch=2048", "--reward=1000 HYDRA", "--no-early-stopping")
 SAMPLE_SECONDS = 0.25  # at most this much of a process's CPU time is missed when it ends
 
 

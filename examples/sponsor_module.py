@@ -52,6 +52,7 @@ request = hydra_node.JobRequest(
     loss=loss,
     data={"image": digits.images[:1500], "digit": digits.target[:1500]},
     reward=100,
+    details=arguments.dry_run,
     training=hydra_node.TrainingOptions(steps=arguments.steps, lr=0.02, min_trainers=arguments.trainers),
 )
 client = hydra_node.Client(on_event=hydra_node.events.show)

@@ -97,7 +97,7 @@ async def fit_job(
         await cluster.command("job", "create", *with_keys(cluster.folder, rest, audit_rate=0), "--dry-run")
         schedule = _schedule(cluster, await cluster.event(SPONSOR, "plan"), given, seconds, passes)
     flags = [*rest, f"--steps={schedule.steps}", f"--batch={schedule.batch}"]
-    return schedule, with_keys(cluster.folder, flags, validation_split=schedule.validation_split)
+    return schedule, with_keys(cluster.folder, flags, validation_split=schedule.validation_split, early_stopping=False)
 
 
 def _parse_schedule(options: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:

@@ -56,6 +56,7 @@ def main(
         model="mlp",
         data=f"campaign:{campaign.number}",  # the accepted images, together with the post office's own
         training=TrainingOptions(steps=STEPS, batch=192, lr=0.03, min_trainers=len(playing(Part.TRAINER)), seed=seed),
+        early_stopping=False,  # the crash and the cheats are scheduled for certain steps
         reward=500,
         # So small a model is cheap to replay in full, and then no false step can reach it.
         payment=PaymentOptions(audit_rate=1.0, rate="0.005", min_stake=100, validator_fee=90, window=120),

@@ -164,6 +164,7 @@ def test_a_removal_ends_a_job_pays_its_certified_steps_and_frees_the_stake(
     request = JobRequest(
         data=table(tmp_path / "rows.csv", seed=1),
         columns=ReadOptions(label="label"),
+        early_stopping=False,
         reward=5000,
         training=TrainingOptions(steps=1_000_000, min_trainers=1),
         payment=PaymentOptions(min_stake=5000, duration=13 * DAY, window=LONGEST_WINDOW),

@@ -157,7 +157,7 @@ class HostedRehearsal(Rehearsal):
 
     async def open_job(self, job: int) -> Participant:
         command = self.printed("hydra-node job create", {"TABLE.csv": "bought.parquet", "COLUMN": "label"})
-        options = [f"--seed={SEED + job}"]
+        options = [f"--seed={SEED + job}", "--no-early-stopping"]
         if (job - FIRST_JOB) % 2 == 0:  # the guide's own job is so short that most mishaps miss its steps
             options.append(f"--steps={LONG_JOB_STEPS}")
             options = with_keys(self.friends.home(SPONSOR), options, local_steps=1, window=WINDOW_SECONDS)

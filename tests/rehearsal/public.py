@@ -129,7 +129,8 @@ class PublicRehearsal(Rehearsal):
     async def open_job(self, job: int) -> Participant:
         _, line, _, file = shlex.split(self.printed("echo 'browsers"))
         (self.friends.home(SPONSOR) / file).write_text(line, encoding="utf-8")
-        return await self.friends.start(SPONSOR, self.printed("hydra-node job create"), f"--seed={SEED + job}")
+        options = (f"--seed={SEED + job}", "--no-early-stopping")
+        return await self.friends.start(SPONSOR, self.printed("hydra-node job create"), *options)
 
     async def disrupt(self, job: int) -> None:
         await self.on_chain(events.Certified, job)

@@ -19,7 +19,19 @@ from tests.windows.conftest import WindowsUser, on_windows
 pytestmark = pytest.mark.timeout(1500)
 
 Join = Callable[[str], WindowsUser]
-JOB = ("job", "create", "--model", "cnn", "--scale", "16", "--reward", "400", "--no-wait", "--yes")
+JOB = (
+    "job",
+    "create",
+    "--model",
+    "cnn",
+    "--scale",
+    "16",
+    "--reward",
+    "400",
+    "--no-early-stopping",
+    "--no-wait",
+    "--yes",
+)
 
 
 def total(events: list[Event], kind: str, field: str) -> int:

@@ -118,19 +118,23 @@ def _run(contender: Contender, recipe: KnownRecipe, rows: HoldoutRows) -> _Run:
     return _Run(contender, metric_of(recipe), rows, predict(contender.folder, recipe, rows, classes=classes))
 
 
-def _score_slices(parts: Sequence[Members], run: _Run, reference: _Run | None) -> list[Slice]:
+def score_slices(
+    metric: Metric, parts: Sequence[Members], predictions: Sequence[Prediction], reference: Sequence[Prediction] = ()
+) -> list[Slice]:
     """Return the score of each part, of which the first has all rows, with its change from any `reference`."""
 
-    def within(part: Members, scored: _Run) -> list[Prediction]:
-        return [scored.predictions[row] for row in part.rows]
+    def within(part: Members, scored: Sequence[Prediction]) -> list[Prediction]:
+        return [scored[row] for row in part.rows]
 
-    metric = run.metric
     slices = [
-        Slice(each.name, each.kind, len(each.rows), statistics.estimate(metric, within(each, run))) for each in parts
+        Slice(each.name, each.kind, len(each.rows), statistics.estimate(metric, within(each, predictions)))
+        for each in parts
     ]
-    if reference is None:
+    if not reference:
         return slices
-    overall, *changes = (statistics.compare(metric, within(part, run), within(part, reference)) for part in parts)
+    overall, *changes = (
+        statistics.compare(metric, within(part, predictions), within(part, reference)) for part in parts
+    )
     # The comparison on all rows is the one question that was asked beforehand, so the groups must not dilute it.
     changes = [overall, *(statistics.control_false_discoveries(metric, changes) if changes else ())]
     return [replace(each, change=change) for each, change in zip(slices, changes, strict=True)]
@@ -150,7 +154,7 @@ def _find_warnings(run: _Run, scored_rows: int) -> list[str]:
 def _outcome(test: str, parts: Sequence[Members], run: _Run, reference: _Run | None) -> Outcome:
     contender = run.contender
     training = contender.training
-    overall, *slices = _score_slices(parts, run, reference)
+    overall, *slices = score_slices(run.metric, parts, run.predictions, reference.predictions if reference else ())
     slices.sort(key=lambda each: (run.metric.sign * each.score.value, -each.rows, each.name))
     large = [each for each in slices if each.rows >= MIN_ROWS]
 

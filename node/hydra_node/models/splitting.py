@@ -33,7 +33,7 @@ MIN_SPEAKERS = 5
 MIN_SENTENCES = 30
 """Fewer different transcripts are a closed set, such as digits or commands, all of which the model must learn."""
 _EXCESS_SHARE = 0.25  # by which the held-out rows may exceed their intended share, since copies come as a whole
-_OPENING_CHARACTERS = 40
+_GREETING_CHARACTERS = 12
 _UNSTABLE = "adding rows can change which ones are held out, so this score cannot be compared with another job's"
 
 Keys = NDArray[np.uint64]
@@ -194,12 +194,10 @@ def _identify(column: Column, value: Any) -> bytes:
 
 def _opening(messages: Sequence[Any]) -> str:
     """Return the user's first words in a conversation, which the conversation shares with its own continuations."""
-    opening = ""
-    for message in messages:
-        # A greeting alone would join all conversations that begin with "Hi".
-        if message["role"] == "user" and len(opening) < _OPENING_CHARACTERS:
-            opening += f" {message['content']}"
-    return opening or " ".join(message["content"] for message in messages)
+    texts = [each["content"] for each in messages if each["role"] == "user"] or [each["content"] for each in messages]
+    # A greeting alone would join all conversations that begin with "Hi". Any later text would part the continuations.
+    starts_with_greeting = len("".join(texts[:1])) <= _GREETING_CHARACTERS
+    return " ".join(texts[: 2 if starts_with_greeting else 1])
 
 
 def _without_punctuation(text: str) -> str:

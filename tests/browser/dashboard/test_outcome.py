@@ -11,9 +11,11 @@ from playwright.sync_api import Page, expect, sync_playwright
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.training import describe_outcome
 from hydra_node.errors import HydraError
-from hydra_node.evaluation import groups, statistics
-from hydra_node.evaluation.results import Metric, Outcome
+from hydra_node.evaluation.comparison import count_confusions
+from hydra_node.evaluation.metrics import Metric
+from hydra_node.evaluation.results import Outcome
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, TITLE, Background, accessibility_issues, require_browser
+from tests.support.scores import summarize
 
 pytestmark = pytest.mark.slow
 
@@ -39,18 +41,18 @@ def outcome_of(metric: Metric) -> Outcome:
     names = [TITLE, "W" * 90, *(f"topic {number}" for number in range(8))]
     actual = [*np.repeat(names, 20).tolist(), "rare"]
     predicted = [names[1]] * 15 + actual[15:]
-    parts = groups.divide(range(len(actual)), groups.by_name("label", actual), [])
-    scores = np.equal(actual, predicted).astype(float)
-    overall, *slices = statistics.summarize(metric, parts, scores, np.roll(scores, 40))
-    found = {"slices": slices, "worst": slices[0], "confusion": statistics.confusion(actual, predicted)}
-    return Outcome(job=3, baseline=1, test=TITLE, metric=metric, overall=overall, wants=[slices[0].name], **found)
+    scores = np.equal(actual, predicted)
+    overall, *slices = summarize(actual, scores.tolist(), np.roll(scores, 40).tolist(), metric)
+    found = {"slices": slices, "worst": slices[0], "confusion": count_confusions(actual, predicted)}
+    models = {"job": 3, "model": "job 3", "reference": "job 1"}
+    return Outcome(test=TITLE, metric=metric, overall=overall, wants=[slices[0].name], **models, **found)
 
 
 @pytest.mark.parametrize(
     ("metric", "scheme", "cells"),
     [
         (Metric.ACCURACY, "light", ["20", "25.0%", "11.2% to 46.9%", "100.0%", "worse"]),
-        (Metric.ERROR, "dark", ["20", "0.25", "0.0421 to 0.458", "1", "better"]),
+        (Metric.RMSE, "dark", ["20", "0.5", "0.205 to 0.677", "1", "better"]),
     ],
 )
 def test_the_worst_class_and_its_mistakes_are_shown(page: Page, metric: Metric, scheme: str, cells: list[str]) -> None:

@@ -348,7 +348,7 @@ def test_the_confirmation_counts_steps_as_the_sponsor_did(home: Path, hydra: Com
 @pytest.mark.slow
 def test_the_plan_shows_the_time_with_and_without_local_steps(home: Path, hydra: Command, tmp_path: Path) -> None:
     data = stored_digits(home / "nodes" / "me", scale=16)
-    flags = ("job", "create", "--model=mlp", "--data", data, "--steps=400", "--reward=50", "--dry-run")
+    flags = ("job", "create", "--model=mlp", "--data", data, "--steps=400", "--reward=50", "--dry-run", "--details")
     job = with_keys(tmp_path, flags, links="home")
     for_anyone = " ".join(hydra(*job).stdout.split())
     assert "exchange: synchronous, int8" in for_anyone

@@ -39,7 +39,7 @@ def create(home: Path) -> Iterator[tuple[str, ...]]:
         assert run_in(home, "devnet", "fund", name, "--amount", "9000 HYDRA").returncode == 0
     stake(client_of(home, "vera"), Role.VALIDATOR, 3000 * HYDRA)
     dataset = stored_digits(home / "nodes" / "me", scale=16)
-    options = ("--min-trainers", "1", "--reward", "50 HYDRA", "--no-wait", "--yes", "--json")
+    options = ("--min-trainers", "1", "--reward", "50 HYDRA", "--no-early-stopping", "--no-wait", "--yes", "--json")
     with started(home, "run", "--wallet", "vera", module="hydra_validator"):
         yield "job", "create", "--model=cnn", "--data", dataset, *options
     for name in ("me", "tom"):

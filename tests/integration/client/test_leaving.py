@@ -65,6 +65,7 @@ def test_a_trainer_and_a_validator_leave_in_the_middle_of_a_job(home: Path, tmp_
         model="cnn",
         data=save(tmp_path / "digits.npz", 0, 200),
         training=TrainingOptions(steps=1000, batch=16, min_trainers=1),
+        early_stopping=False,
         reward=50,
         payment=PaymentOptions(rate="0.001"),
     )

@@ -156,6 +156,7 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
                 columns=wanted.columns,
                 reward=100,
                 training=training,
+                early_stopping=False,
             )
         )
         with tom.train(job.number, stake=100) as trainer:

@@ -106,7 +106,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     assert reaches(client, "waiting").pid == process.pid
 
     job = ("--model=cnn", "--data", save(tmp_path / "digits.npz", 0, 400), "--steps=60", "--batch=64")
-    terms = ("--min-trainers=1", "--reward=50", "--no-wait", "--yes")
+    terms = ("--min-trainers=1", "--no-early-stopping", "--reward=50", "--no-wait", "--yes")
     created = run_in(host.home, "job", "create", *with_keys(tmp_path, job, rate="0.001"), *terms, timeout=400)
     assert created.returncode == 0, created.stderr
     reaches(client, "training")

@@ -32,7 +32,7 @@ async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
             yield session
 
 
-def write_folder(_ipfs: object, _model: object, folder: Path, *_results: object) -> None:
+def write_folder(_candidates: object, folder: Path, _outcome: object) -> None:
     folder.mkdir()
     (folder / "model").write_bytes(b"1")
 
@@ -40,7 +40,7 @@ def write_folder(_ipfs: object, _model: object, folder: Path, *_results: object)
 async def test_a_failed_export_is_explained_and_a_download_needs_no_metrics(
     http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    unmeasured = MagicMock(warnings=(), step=10, is_final=True, metrics={})
+    unmeasured = MagicMock(warnings=(), step=10, is_final=True, metrics={}, validation=None)
     findings = [NoModelError("too early"), unmeasured, OSError("no room")]
     monkeypatch.setattr(trained_model, "find_model", AsyncMock(side_effect=findings))
     monkeypatch.setattr(export, "write_folder", write_folder)

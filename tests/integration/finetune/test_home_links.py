@@ -18,7 +18,7 @@ async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None
     digits = load_digits()
     np.savez(tmp_path / "digits.npz", X=(digits.data / 16).astype(np.float32), y=digits.target)
     job = ("--model=mlp", f"--data={tmp_path / 'digits.npz'}", "--steps=400", "--batch=24")
-    terms = ("--min-trainers=3", "--reward=100 HYDRA")
+    terms = ("--min-trainers=3", "--reward=100 HYDRA", "--no-early-stopping")
     async with Cluster.start(tmp_path, [*HONEST, CHEAT], [Node("validator")]) as cluster:
         named = [cluster.addresses[node.name] for node in cluster.trainers]
         await cluster.open_job(*job, *terms, trainer=named, links="home", audit_rate=0.5)

@@ -25,7 +25,7 @@ def train(out, model, data, **request):
 
 
 def score_of(seen):
-    [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated))
+    [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated) and each.outcome["reference"])
     return outcome["overall"]["score"]["value"]
 
 
@@ -106,8 +106,8 @@ def test_a_regression_reproduces_its_error_and_continues_in_its_unit(tmp_path):
     columns = ReadOptions(label="grams", label_kind="number", skip_unlabeled=True)
     seen = train(tmp_path / "first", "mlp", table[:200], columns=columns, test=tmp_path / "test.csv")
     found = run_card_code(tmp_path / "first", "result = predict('../test.csv').value.tolist()", without=WITHOUT)
-    assert (table.grams[200:] - found).abs().mean() == pytest.approx(score_of(seen), rel=1e-5)
-    assert score_of(seen) < 300
+    assert np.sqrt(np.mean((table.grams[200:] - found) ** 2)) == pytest.approx(score_of(seen), rel=1e-5)
+    assert (table.grams[200:] - found).abs().mean() < 300
 
     train(tmp_path / "second", tmp_path / "first", table[table.grams > 5500], training=UNTRAINED)
     assert predictions(tmp_path / "second", table[200:]) == pytest.approx(found, rel=1e-5)

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from hydra_node.models.preview import Preview, PreviewMetric
 
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.chain.bindings.base import ContractEvent
@@ -22,6 +21,8 @@ from hydra_node.dashboard import pages
 from hydra_node.dashboard.training import _read_spec
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.curve import CurvePoint, ValidationCurve
+from hydra_node.evaluation.metrics import Estimate, Metric
+from hydra_node.evaluation.results import Baseline
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.head import Certification
@@ -76,7 +77,8 @@ def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
         audit_rate=1,
     )
     points = (CurvePoint(0, "a", 0.75, rmse=9), CurvePoint(10, "b", 0.25, rmse=5), CurvePoint(20, "c", None))
-    curve = ValidationCurve(points, 50, baseline=Preview(PreviewMetric.RMSE, 9, 6, "boosting", 450, 50))
+    free = Baseline(method="boosting", metric=Metric.RMSE, score=Estimate(7, 6, 8, 500), held_out=Estimate(6, 4, 8, 50))
+    curve = ValidationCurve(points, 50, baseline=free)
     segment = [StepMetrics(3, 500_000)]
     seen = snapshot(
         certified(4, 200),

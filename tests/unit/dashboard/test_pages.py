@@ -64,7 +64,8 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},
     }
-    return ChainView(**values | {"curve_of": lambda _: ValidationCurve(), "outcome_of": lambda _: None} | fields)
+    records = {"curve_of": lambda _: ValidationCurve(), "outcome_of": lambda _: None, "assessment_of": lambda _: None}
+    return ChainView(**values | records | fields)
 
 
 @pytest.mark.parametrize(

@@ -13,18 +13,21 @@ from hydra_node.errors import HydraError
 from hydra_node.models.balancing import count_draws, find_groups
 from hydra_node.models.hyperparameters import Defaults, schedule
 from hydra_node.models.options import TrainingOptions
-from hydra_node.models.splitting import EncodedRow, split_rows
+from hydra_node.models.sample_order import open_spool
 from hydra_node.roles.sponsor.jobs.training_data import gather
 from tests.support.ipfs.datasets import Memory
 
 
 def sides(groups, held_out, **options):
     """Return the numbers of the rows in the training and the validation split."""
-    rows = [EncodedRow([{"row": number}], [number], group) for number, group in enumerate(groups)]
-    with split_rows(rows, lambda _: held_out, TrainingOptions(**options), print) as split:
-        stored = [sample["row"] for sample in split.samples]
+    validation_rows = np.random.default_rng(0).choice(len(groups), held_out, replace=False)
+    with open_spool() as spool:
+        for number, group in enumerate(groups):
+            spool.add(number, [{"row": number}], group)
+        ordered = spool.arrange(validation_rows, TrainingOptions(**options), print)
+        stored = [sample["row"] for sample in ordered.samples]
     assert sorted(stored) == list(range(len(groups)))
-    spec = SimpleNamespace(seed=1, validation_split=(held_out + 0.5) / len(groups), repeats=split.repeats)
+    spec = SimpleNamespace(seed=1, validation_split=(held_out + 0.5) / len(groups), repeats=ordered.repeats)
     return [side.read_all().tensors["row"].tolist() for side in Samples({"row": np.array(stored)}).split(spec)]
 
 

@@ -59,7 +59,7 @@ async def test_added_csv_is_trained_on_and_the_model_fetched_with_ipfs_get(tmp_p
         async with Cluster.start(tmp_path / "cluster", trainers, validators) as cluster:
             config.update({"ipfs_api": sponsors.api}, cluster.folder / "sponsor")
             job = ("--model", "mlp", "--data", data, "--steps", "20", "--reward", "100 HYDRA")
-            await cluster.open_job(*job)
+            await cluster.open_job(*job, early_stopping=False)
             await cluster.event("bridged", "trainer_started")
             workers.kill()
             await cluster.event("bridged", "step")

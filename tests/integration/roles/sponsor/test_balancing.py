@@ -34,13 +34,13 @@ def census() -> JobRequest:
 def test_the_suggested_flags_lift_the_worst_group_of_the_census(client, census, seen, tmp_path):
     client.train_locally(census, tmp_path / "plain")
     client.train_locally(replace(census, training=TrainingOptions(balance_by=["sex", "label"])), tmp_path / "balanced")
-    before, after = (each for each in seen if isinstance(each, events.Evaluated))
+    before, after = (each for each in seen if isinstance(each, events.Evaluated) and each.outcome["reference"])
     assert before.message.index('balance-by = ["sex", "label"]') < before.message.index("--want")
     assert "balance-by" not in after.message and "--want" in after.message
     assert after.outcome["worst"]["score"]["value"] > before.outcome["worst"]["score"]["value"] + 0.1
 
     plain, balanced = (each for each in seen if isinstance(each, events.Plan))
-    assert "by sex and label: " in balanced.message and balanced.train_samples == plain.train_samples
+    assert "by sex and label: " in balanced.appendix and balanced.train_samples == plain.train_samples
     assert "balanced by: sex, label" in (tmp_path / "balanced" / "README.md").read_text()
 
 
@@ -48,4 +48,4 @@ def test_a_paid_plan_warns_of_a_published_column_and_of_rows_that_it_cannot_reac
     training = TrainingOptions(balance_by=["sex", "label"], epochs=1)
     plan = client.plan_job(replace(census, columns=ReadOptions(drop=["sex"]), training=training))
     [warning] = (each.message for each in seen if "in that column public" in each.message)
-    assert "'sex'" in warning and "would need --epochs 2" in plan.message
+    assert "'sex'" in warning and "would need --epochs 2" in plan.appendix

@@ -17,7 +17,8 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.errors import HydraError
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs import trained_model
+from tests.support.training.exports import export_folder
 from tests.support.training.validation import measured
 
 RANDOM = np.random.default_rng(0)
@@ -103,7 +104,7 @@ def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
     trained = trained_model.TrainedModel(
         1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
     )
-    export.write_folder(ipfs, trained, tmp_path / "out")
+    export_folder(ipfs, trained, tmp_path / "out")
     assert "job evaluate 1 --validation" in (tmp_path / "out" / "README.md").read_text()
     metrics = measured(ipfs, trained).metrics
     assert metrics["after"]["loss"] < metrics["before"]["loss"] and "accuracy" not in metrics["after"]

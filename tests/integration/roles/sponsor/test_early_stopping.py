@@ -1,4 +1,4 @@
-"""A run that overfits gives its sponsor the best step, and on request ends there, with every certified step paid."""
+"""A run that overfits gives its sponsor the best step, and by default ends there, with every certified step paid."""
 
 import asyncio
 from dataclasses import replace
@@ -32,7 +32,7 @@ def test_a_local_run_exports_its_best_step_also_after_a_crash(tmp_path: Path, mo
     seen = []
     client = Client(Config(home=tmp_path / "home"), on_event=seen.append)
     training = TrainingOptions(steps=100, validation_split=0.5)
-    request = JobRequest(model="mlp", data=write_noisy(tmp_path / "rows.npz"), training=training, early_stopping=True)
+    request = JobRequest(model="mlp", data=write_noisy(tmp_path / "rows.npz"), training=training)
     exported = client.train_locally(request, tmp_path / "out")
     points = [each for each in seen if isinstance(each, events.Validated)]
     assert 0 < exported.step < points[-1].step < 100
@@ -61,9 +61,7 @@ async def test_a_paid_job_that_overfits_stops_pays_and_exports_its_best_step(tmp
     async with Cluster.start(tmp_path, [Node("ann"), Node("bob")], [Node("validator")]) as cluster:
         options = (f"--steps={steps}", f"--out={card.parent}")
         model = ("--model=mlp", f"--data={data}", "--batch=16", "--reward=100")
-        await cluster.open_job(
-            *model, *options, label_kind="number", lr=3e-4, validation_split=0.5, early_stopping=True, window=600
-        )
+        await cluster.open_job(*model, *options, label_kind="number", lr=3e-4, validation_split=0.5, window=600)
         exported = await cluster.event(SPONSOR, "model")
         chain = cluster.client
         job = chain.escrow.job(1)
@@ -102,7 +100,8 @@ def test_a_background_node_stops_a_job_and_a_new_run_continues_from_it(home: Pat
     stake(client_of(home, "vera"), Role.VALIDATOR, 600 * 10**18)
     sponsor = Client(Config(home=home, wallet="me"), password=PASSWORD)
     training = TrainingOptions(steps=2000, validation_split=0.5, min_trainers=1)
-    request = JobRequest(model="mlp", data=write_noisy(tmp_path / "two.npz", noise=0.1), training=training, reward=50)
+    data = write_noisy(tmp_path / "two.npz", noise=0.1)
+    request = JobRequest(model="mlp", data=data, training=training, reward=50, early_stopping=False)
     with started(home, "run", "--wallet", "vera", module="hydra_validator"):
         job = sponsor.create_job(request)
         with pytest.raises(HydraError, match="no certified model yet"):

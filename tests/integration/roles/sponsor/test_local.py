@@ -35,7 +35,8 @@ def write_rows(path: Path, count: int, seed: int) -> Path:
 
 @pytest.fixture
 def table(tmp_path: Path) -> JobRequest:
-    return JobRequest(model="mlp", data=write_rows(tmp_path / "rows.csv", 300, 1), training=TrainingOptions(steps=40))
+    data = write_rows(tmp_path / "rows.csv", 300, 1)
+    return JobRequest(model="mlp", data=data, training=TrainingOptions(steps=40), early_stopping=False)
 
 
 @pytest.fixture
@@ -123,7 +124,7 @@ def test_personal_data_stops_only_a_job_that_would_publish_it(newcomer, table, t
     file.write_text(file.read_text().replace("north", "maria.lopez@gmail.com"))
     with pytest.raises(HydraError, match="e-mail"):
         newcomer.plan_job(table)
-    assert "all rows stay on this machine" in str(newcomer.plan_job(table, local=True))
+    assert "they stay on this machine" in str(newcomer.plan_job(table, local=True))
 
 
 def test_a_dry_run_needs_no_network(newcomer, table):
@@ -142,7 +143,8 @@ def test_a_local_run_reads_a_dataset_from_the_wallets_node(tmp_path, table):
 @pytest.mark.slow
 def test_the_command_resumes_after_ctrl_c(table, tmp_path):
     home = tmp_path / "empty"
-    command = ("job", "create", "--local", "--model", "mlp", "--data", str(table.data), "--steps", "3000", "--out")
+    job = ("--model", "mlp", "--data", str(table.data), "--steps", "3000", "--no-early-stopping")
+    command = ("job", "create", "--local", *job, "--out")
     with started(home, *command, str(tmp_path / "resumed"), confirms=False) as run:
         until(run.stdout, "progress")
         run.send_signal(signal.SIGINT)

@@ -1,6 +1,8 @@
 """Trained models of every kind are measured on a test set, without a chain."""
 
 import json
+import math
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -12,19 +14,20 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.evaluation import outcome_text
-from hydra_node.evaluation.comparison import measure
+from hydra_node.evaluation import comparison, outcome_text
+from hydra_node.evaluation.holdout import Holdout
 from hydra_node.events import Notice
 from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.roles.sponsor.jobs import evaluating, export, trained_model
-from hydra_node.roles.sponsor.jobs.records import Holdout
+from hydra_node.roles.sponsor.jobs import evaluating, trained_model
+from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from tests.integration.roles.sponsor.test_tasks import ROWS
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.model_cards import predictions
+from tests.support.training.exports import export_folder
 from tests.support.training.pretrained import save_model
 
 SIZES = {"ant": -5, "cat": 0, "dog": 5}
@@ -75,6 +78,13 @@ def check(ipfs, data, test, *group_by) -> list[str]:
     return [each.message for each in events if isinstance(each, Notice)]
 
 
+def measure(ipfs, models, holdout):
+    with ExitStack() as stack:
+        opened = [stack.enter_context(open_candidates(ipfs, each)) for each in models]
+        contenders = [contender for each in opened for contender in each.contenders(with_alternative=False)]
+        return comparison.measure(ipfs, contenders, holdout, print)
+
+
 def scores(outcome):
     return {each.name: (each.rows, each.score.value) for each in outcome.slices}
 
@@ -112,7 +122,7 @@ def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
     first, _ = train(ipfs, "mlp", write("few.json", animals("cat", "dog")))
     second, _ = train(ipfs, "mlp", write("all.json", animals(*SIZES)), job=2)
     rows = [row | {"home": ("farm", "town")[n % 2]} for n, row in enumerate(animals(*SIZES, offset=0.01))]
-    before, after = measure(ipfs, [first, second], Holdout(write("held.json", rows), ("home",), ReadOptions()), print)
+    before, after = measure(ipfs, [first, second], Holdout(write("held.json", rows), ("home",), ReadOptions()))
 
     assert scores(before)["label=ant"] == (20, 0) and scores(before)["home=farm, label=dog"] == (10, 1)
     assert before.confusion.counts == [[0, 20, 0], [0, 20, 0], [0, 0, 20]]
@@ -121,7 +131,7 @@ def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
     assert (verdicts["label=ant"], verdicts["label=cat"]) == ("better", "within chance")
     assert "better: label=ant;" in outcome_text.for_terminal(after)
 
-    export.write_folder(ipfs, second, Path("out"), outcome_text.for_card(after))
+    export_folder(ipfs, second, Path("out"), after)
     assert predictions(Path("out"), rows) == [row["label"] for row in rows]
     assert "| label=ant | 20 | 100.0% | 83.9% to 100.0% | 0.0% |" in Path("out/README.md").read_text()
 
@@ -133,7 +143,7 @@ def test_photos_are_grouped_by_their_metadata(ipfs, tmp_path, model):
     write_files(tmp_path, {"held/1.png": picture("red"), "held/2.png": picture("mediumblue")})
     Path("held/metadata.csv").write_text("file_name,label,camera\n1.png,red,new\n2.png,blue,new\n2.png,red,old\n")
     trained, _ = train(ipfs, model, "photos", steps=20)
-    [outcome] = measure(ipfs, [trained], Holdout("held", ("camera",), ReadOptions()), print)
+    [outcome] = measure(ipfs, [trained], Holdout("held", ("camera",), ReadOptions()))
     assert (scores(outcome)["camera=new"], scores(outcome)["camera=old"]) == ((2, 1), (1, 0))
     assert "1 of the 3 test rows also occur" in outcome.warnings[0]
 
@@ -144,7 +154,7 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
     trained, _ = train(ipfs, "bert", write("data.json", taught))
     rows = [row | {"dialect": "plain"} for row in taught] + [{"text": "bad", "label": "good", "dialect": "slang"}] * 10
     rows += [{"text": "film", "label": "neutral"}, {"text": "", "label": "good"}]
-    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()), print)
+    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()))
     found = [scores(outcome)[f"dialect={name}"] for name in ("plain", "slang", "(missing)")]
     assert found == [(20, 1), (10, 0), (1, 0)]
     assert outcome_text.campaign_options(outcome) == "--want label=good --instructions 'Most needed: dialect=slang'"
@@ -155,8 +165,10 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
 @pytest.mark.slow
 def test_a_generator_has_the_loss_that_training_measures(ipfs):
     trained, loss = train(ipfs, "llama", write("data.json", ROWS[Task.CAUSAL_LM][:1] * 8), steps=3)
-    [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()), print)
-    assert outcome.overall.score.value == pytest.approx(loss, rel=0.02)
+    [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()))
+    answer_bytes = len(ROWS[Task.CAUSAL_LM][0]["tgt"])
+    bits = loss / math.log(2) * (answer_bytes + 1)  # each byte is a token, and another token ends the answer
+    assert outcome.overall.score.value == pytest.approx(bits / answer_bytes, rel=0.02)
 
 
 @pytest.mark.slow
@@ -164,7 +176,7 @@ def test_a_weak_group_that_the_training_data_names_is_wanted(ipfs):
     taught = [{"text": word, "label": word, "dialect": "plain"} for word in ("good", "bad")] * 10
     trained, _ = train(ipfs, "bert", write("data.json", taught), keep=("dialect",))
     rows = taught + [{"text": "bad", "label": "good", "dialect": "slang"}] * 10
-    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()), print)
+    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()))
     assert "dialect=slang" in outcome.wants[0]
     assert "--instructions" not in outcome_text.campaign_options(outcome)
 
@@ -173,7 +185,7 @@ def test_a_weak_group_that_the_training_data_names_is_wanted(ipfs):
 def test_a_card_does_not_offer_noncommercial_data_under_the_base_models_license(ipfs):
     taught = [{"text": word, "label": word} for word in ("good", "bad")] * 10
     trained, _ = train(ipfs, "bert", write("data.json", taught), steps=1, license_name="CC-BY-NC-4.0")
-    export.write_folder(ipfs, trained, Path("out"), "")
+    export_folder(ipfs, trained, Path("out"))
     assert '\nlicense: "other"\n' in Path("out/README.md").read_text()
     _, origin = locate("out", print)
     assert origin["model_license"] == "mit"

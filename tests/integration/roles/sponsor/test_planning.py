@@ -30,11 +30,12 @@ from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.protocol.jobs import estimate
-from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs import trained_model
 from hydra_node.runner import disk
 from tests.support.ipfs.datasets import entry_of
 from tests.support.model_cards import predictions
 from tests.support.sandbox import CONFIG_BOMB
+from tests.support.training.exports import export_folder
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
 from tests.support.training.programs import MemoryFile
 from tests.support.training.validation import measured
@@ -143,7 +144,7 @@ def test_exported_model_has_the_trained_loss_in_plain_transformers(ipfs, draft, 
     trained, loss = train(ipfs, spec)
     trained = measured(ipfs, trained)
     metrics = trained.metrics
-    export.write_folder(ipfs, trained, tmp_path / "out")
+    export_folder(ipfs, trained, tmp_path / "out")
     assert loss < initial_loss(ipfs, spec) and metrics["after"]["loss"] != metrics["before"]["loss"]
     program = open_program(ipfs, spec)
     # Exact matrix products round their operands to 12 bits, so they differ from float32 by about 0.1%.
@@ -172,7 +173,7 @@ def test_a_config_without_weights_trains_from_scratch(ipfs, draft, tmp_path, not
         file.unlink()
     spec = draft(str(folder), ANSWERS, steps=10, lr=0.02)
     trained, loss = train(ipfs, spec)
-    export.write_folder(ipfs, trained, tmp_path / "out")
+    export_folder(ipfs, trained, tmp_path / "out")
     assert f"{folder} has no weights: training from scratch" in notes and loss < 0.7 * initial_loss(ipfs, spec)
     assert plain_loss(tmp_path / "out", "causal-lm", ANSWERS[1]) == pytest.approx(loss, rel=1e-2)
 
@@ -237,7 +238,7 @@ def test_program_and_first_gradient_do_not_depend_on_the_sponsors_processor(ipfs
 
 def test_job_starts_where_an_exported_one_ended(ipfs, draft, tmp_path):
     trained, loss = train(ipfs, draft("bert", TEXTS, steps=10, lr=0.02))
-    export.write_folder(ipfs, trained, tmp_path / "out")
+    export_folder(ipfs, trained, tmp_path / "out")
     label = Column("label", "category", "label", names=LABEL.names[::-1])  # classes are matched by name
     data = [TEXTS[0][0], label], [row | {"label": 1 - row["label"]} for row in TEXTS[1]]
     assert initial_loss(ipfs, draft(str(tmp_path / "out"), data)) == pytest.approx(loss, rel=1e-4)
@@ -315,7 +316,7 @@ def test_an_exported_model_stops_where_its_template_ends_a_response(ipfs, draft,
     tokenizer.save_pretrained(base)
     rows = [row | {"answer": "ok"} for row in ANSWERS[1]]
     trained, _ = train(ipfs, draft(str(base), (ANSWERS[0], rows), steps=60, lr=0.02))
-    export.write_folder(ipfs, trained, tmp_path / "out")
+    export_folder(ipfs, trained, tmp_path / "out")
     tuned = transformers.pipeline("text-generation", model=str(tmp_path / "out"))
     question = [{"role": "user", "content": "count 1"}]
     prompt = tuned.tokenizer.apply_chat_template(question, add_generation_prompt=True, return_tensors="pt")
@@ -404,7 +405,7 @@ def test_oversized_columns_are_refused_before_they_are_encoded(draft):
 
 
 def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
-    export.write_folder(ipfs, train(ipfs, draft("mlp", TABLE, lr=0.05))[0], tmp_path / "out")
+    export_folder(ipfs, train(ipfs, draft("mlp", TABLE, lr=0.05))[0], tmp_path / "out")
     assert predictions(tmp_path / "out", [{"x": "0.05"}, {"x": 1.1}]) == ["negative", "positive"]
     with pytest.raises(KeyError, match="'x'"):
         predictions(tmp_path / "out", [{"y": 1}])
@@ -419,7 +420,7 @@ def test_a_default_job_learns_a_small_table(ipfs, draft, tmp_path):
     label = Column("label", "category", "label", tuple(flowers.target_names.tolist()))
     rows = [dict(zip(flowers.feature_names, values, strict=True)) for values in flowers.data.tolist()]
     labeled = [row | {"label": target} for row, target in zip(rows, flowers.target.tolist(), strict=True)]
-    export.write_folder(ipfs, train(ipfs, draft("mlp", ([*inputs, label], labeled)))[0], tmp_path / "out")
+    export_folder(ipfs, train(ipfs, draft("mlp", ([*inputs, label], labeled)))[0], tmp_path / "out")
     is_right = flowers.target_names[flowers.target] == predictions(tmp_path / "out", rows)
     assert is_right.mean() > 0.93
 
@@ -429,7 +430,7 @@ def test_a_model_learns_weekends_from_dates_although_a_declared_class_stayed_emp
     label = Column("label", "category", "label", names=("open", "closed", "strike"))
     moments = range(0, dates.YEAR, dates.DAY)
     rows = [{"day": float(each), "label": int(dates.to_datetime(each).weekday() >= 5)} for each in moments]
-    export.write_folder(ipfs, train(ipfs, draft("mlp", ([day, label], rows), lr=0.05))[0], tmp_path / "out")
+    export_folder(ipfs, train(ipfs, draft("mlp", ([day, label], rows), lr=0.05))[0], tmp_path / "out")
     assert predictions(tmp_path / "out", [{"day": "2025-03-07"}, {"day": "08/03/2025"}]) == ["open", "closed"]
 
 
@@ -443,7 +444,7 @@ def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
     cid = save(ipfs, Manifest(columns=columns, license="", rule="", entries=(entry,)))
     options = TrainingOptions(lr=0.05)
     spec = store_program(ipfs, draft_model(ipfs, "mlp", cid, options, print), options)
-    export.write_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")
+    export_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")
     assert predictions(tmp_path / "out", rows) == ["negative", "positive"]
 
 

@@ -1,5 +1,7 @@
 """What a default `mlp` job makes of a table."""
 
+import re
+
 import numpy as np
 import pandas as pd
 import pytest
@@ -7,10 +9,11 @@ import torch
 from sklearn.ensemble import HistGradientBoostingClassifier
 
 from hydra_node import Client, Config, JobRequest, events
-from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
+from hydra_node.evaluation.baseline import fit_baseline
 from hydra_node.models.compiler import draft_model
+from hydra_node.models.exported.free_model import FreeMethod
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs.local import plan_locally
 from tests.support.model_cards import predictions
@@ -43,13 +46,15 @@ def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_p
     with pytest.warns(match="'town': 1 unknown.*Rye"):
         predicted = predictions(tmp_path / "out", test)
     assert predicted[0] == pytest.approx(225_000, abs=25_000)
-    [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated))
-    assert outcome["overall"]["score"]["value"] == pytest.approx((test.label - predicted).abs().mean(), rel=1e-3)
+    [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated) and each.outcome["reference"])
+    error = np.sqrt(np.mean((test.label - predicted) ** 2))
+    assert outcome["overall"]["score"]["value"] == pytest.approx(error, rel=1e-3)
     assert 3000 < exported.metrics["after"]["rmse"] < 9000
-    assert any("root mean squared error on 30 validation samples" in each.message for each in seen)
-    assert "baseline: root mean squared error" in exported.message
+    [plan] = (each for each in seen if isinstance(each, events.Plan))
+    assert re.search(r"baseline: .*, root mean squared error .* on 300 rows", plan.message)
+    assert re.search(r"free model: .*, root mean squared error", exported.message)
     card = (tmp_path / "out" / "README.md").read_text()
-    assert "root mean squared error" in card and "absolute error" in card
+    assert "trained model: root mean squared error" in card and "| root mean squared error |" in card
 
 
 @pytest.mark.slow
@@ -63,29 +68,36 @@ def test_a_noisy_table_is_not_memorized(tmp_path):
     assert np.mean(labels[400:] == predictions(tmp_path / "out", table[400:])) >= free + 0.02
 
 
+def draft_with_baseline(ipfs, model, columns, rows):
+    data = sharded.write(ipfs, columns, rows, license_name="none")
+    drafted = draft_model(ipfs, model, data, TrainingOptions(), print)
+    return drafted, fit_baseline(sharded.open_dataset(ipfs, data), drafted, drafted.recipe).summary
+
+
 def test_held_out_rows_do_not_change_the_initial_model(ipfs):
     columns = [Column("x", "number"), Column("label", "number", "label")]
-    options = TrainingOptions()
 
     def draft(values):
-        rows = [{"x": value, "label": value} for value in values.tolist()]
-        return draft_model(ipfs, "mlp", sharded.write(ipfs, columns, rows, license_name="none"), options, print)
+        rows = [{"x": value, "label": abs(value)} for value in values.tolist()]
+        return draft_with_baseline(ipfs, "mlp", columns, rows)
 
     values = np.arange(60.0)
-    first = draft(values)
-    values[split_order(options.seed, 60).indices(0, 6)] += 1000
-    second = draft(values)
+    first, first_baseline = draft(values)
+    # A row's input decides its side, so the held-out rows are replaced by distant ones that are held out too.
+    distant = -np.arange(1000.0, 1200.0)
+    held_out = first.split.validation
+    values[held_out] = distant[draft(distant)[0].split.validation[: len(held_out)]]
+    second, second_baseline = draft(values)
     torch.testing.assert_close(first.module.state_dict(), second.module.state_dict(), rtol=0, atol=0)
     assert first.recipe == second.recipe
-    assert first.preview.baseline < 20 and second.preview.baseline > 900
+    assert first_baseline.held_out.value < 20 and second_baseline.held_out.value > 900
 
 
-def test_images_are_previewed_with_a_logistic_regression(ipfs):
+def test_the_baseline_for_images_is_a_linear_model(ipfs):
     columns = [Column("x", "array", shape=(2, 2), dtype="float32"), Column("label", "category", "label", ("a", "b"))]
     rows = [{"x": np.full((2, 2), n % 2 + n / 1000, np.float32), "label": n % 2} for n in range(40)]
-    data = sharded.write(ipfs, columns, rows, license_name="none")
-    preview = draft_model(ipfs, "cnn", data, TrainingOptions(), print).preview
-    assert (preview.baseline, preview.method, preview.fitted_samples) == (1, "logistic regression", 36)
+    _, baseline = draft_with_baseline(ipfs, "cnn", columns, rows)
+    assert (baseline.score.value, baseline.method, baseline.score.rows) == (1, FreeMethod.LINEAR, 40)
 
 
 @pytest.mark.slow
@@ -94,4 +106,4 @@ def test_a_local_plan_may_read_coordinates_and_shows_a_row(tmp_path):
     (tmp_path / "homes.csv").write_text("_index,latitude,label\n" + rows)
     request = JobRequest(model="mlp", data=tmp_path / "homes.csv")
     client = Client(Config(home=tmp_path))
-    assert "sample:   latitude=48.0123 -> [[a]]" in plan_locally(client.session, request).message
+    assert re.search(r"sample:   latitude=48\.\d+ -> \[\[[ab]]]", plan_locally(client.session, request).appendix)

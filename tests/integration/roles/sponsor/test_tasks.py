@@ -23,9 +23,10 @@ from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs import trained_model
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.recordings import recording, tone
+from tests.support.training.exports import export_folder
 from tests.support.training.pretrained import save_model
 from tests.support.training.validation import measured
 
@@ -120,7 +121,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
     trained = trained_model.TrainedModel(
         1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
     )
-    export.write_folder(ipfs, trained, out)
+    export_folder(ipfs, trained, out)
     metrics = measured(ipfs, trained).metrics
 
     data = read_job(ipfs, spec, Outcome(1, [], {}), tmp_path / "initial")

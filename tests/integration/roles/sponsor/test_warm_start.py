@@ -5,7 +5,7 @@ import pytest
 
 from harness.planning import plan_request
 from harness.single_process import accuracy
-from hydra_node.compute.data.samples import split_order
+from hydra_node import JobRequest
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import images, sharded
 from hydra_node.datasets.columns import Column
@@ -41,21 +41,27 @@ def draft(ipfs, model, data, **options):
     return draft_model(ipfs, str(model), data, TrainingOptions(**options), lambda _: None)
 
 
+def initial_accuracy(ipfs, planned) -> float:
+    program = open_program(ipfs, planned.spec)
+    _, validation = open_samples(ipfs, program).split(planned.spec)
+    return accuracy(program, program.read_parameters(), validation)
+
+
 @pytest.mark.parametrize(
     ("kind", "data"), [("bert", texts), ("gpt2", texts), ("vit", photos), ("clip", photos), ("resnet", photos)]
 )
-def test_the_untrained_job_has_the_score_that_its_plan_shows(ipfs, tmp_path, kind, data) -> None:
+def test_the_untrained_job_is_as_good_as_the_baseline_that_its_plan_shows(ipfs, tmp_path, kind, data) -> None:
     options = TrainingOptions(head_only=True, validation_split=0.25)
-    planned = plan_request(ipfs, model=str(save_model(kind, tmp_path)), data=str(data(ipfs)), training=options)
-    program = open_program(ipfs, planned.spec)
-    _, validation = open_samples(ipfs, program).split(planned.spec)
-    assert accuracy(program, program.read_parameters(), validation) == planned.preview.start > 0.9
-    assert planned.preview.baseline > 0.9
+    fields = {"model": str(save_model(kind, tmp_path)), "data": str(data(ipfs)), "training": options}
+    planned = plan_request(ipfs, **fields)
+    baseline = planned.validation.baseline
+    assert initial_accuracy(ipfs, planned) > 0.9 and baseline.held_out.value > 0.9
 
-    shown = str(summary.show_unpriced(planned, lambda _: None, ""))
-    assert f"{planned.preview.baseline:.1%} for scikit-learn's logistic regression" in shown
+    request = JobRequest(**fields, details=True)
+    shown = str(summary.show_unpriced(request, planned, lambda _: None, ""))
+    assert f"baseline: {baseline.method}, accuracy {baseline.score.value:.1%}" in shown
     assert "up to 4 trainers can" in shown and "--local is faster than this job" in shown
-    slow = str(summary.show_unpriced(planned._replace(samples_per_s=0.1), lambda _: None, ""))
+    slow = str(summary.show_unpriced(request, planned._replace(samples_per_s=0.1), lambda _: None, ""))
     assert "--local is faster" not in slow and "a pause can wait" in slow
 
 
@@ -65,26 +71,25 @@ def test_adapters_stay_out_of_an_output_layer_that_has_no_separate_backbone(ipfs
 
 
 def test_a_model_that_averages_two_heads_is_not_fitted(ipfs, tmp_path) -> None:
-    assert draft(ipfs, save_model("swiftformer", tmp_path), photos(ipfs)).preview is None
+    assert draft(ipfs, save_model("swiftformer", tmp_path), photos(ipfs)).embeddings is None
 
 
 def test_the_fit_never_sees_a_held_out_label(ipfs, tmp_path) -> None:
     model = save_model("bert", tmp_path)
     first = draft(ipfs, model, texts(ipfs))
-    held_out = split_order(1, ROWS).indices(0, first.preview.scored_samples)
-    rows = [sample["row"] for sample in sharded.open_dataset(ipfs, first.dataset).take(held_out)]
+    rows = first.split.validation.tolist()
     second = draft(ipfs, model, texts(ipfs, flipped=rows))
     assert base_model.output_layer(first.module).weight.equal(base_model.output_layer(second.module).weight)
-    assert second.preview.start == pytest.approx(1 - first.preview.start)
+    assert rows and second.split.validation.tolist() == rows
 
 
-def test_a_head_that_knows_the_classes_is_scored_and_kept(ipfs, tmp_path) -> None:
+def test_a_head_that_knows_the_classes_is_kept(ipfs, tmp_path) -> None:
     planned = plan_request(ipfs, model=str(save_model("bert", tmp_path / "base")), data=str(texts(ipfs)))
     program = open_program(ipfs, planned.spec)
     (tmp_path / "trained").mkdir()
     export(program, program.read_parameters(), tmp_path / "trained", is_own=True)
-    preview = draft(ipfs, tmp_path / "trained", texts(ipfs, flipped=range(ROWS))).preview
-    assert preview.start < 0.1 and preview.baseline > 0.9
+    continued = plan_request(ipfs, model=str(tmp_path / "trained"), data=str(texts(ipfs, flipped=range(ROWS))))
+    assert initial_accuracy(ipfs, continued) < 0.1 and continued.validation.baseline.held_out.value > 0.9
 
 
 @pytest.mark.parametrize(("operations", "is_fitted"), [(3_000_000, True), (1, False)])
@@ -92,4 +97,7 @@ def test_a_costly_model_is_fitted_on_fewer_samples_or_none(ipfs, tmp_path, monke
     monkeypatch.setattr(warm_start, "MAX_OPERATIONS", operations)
     drafted = draft(ipfs, save_model("bert", tmp_path), texts(ipfs), head_only=True)
     assert drafted.module.bert.pooler.dense.weight.requires_grad != is_fitted
-    assert drafted.preview.fitted_samples < ROWS / 2 if is_fitted else drafted.preview is None
+    if is_fitted:
+        assert 0 < np.isin(drafted.embeddings.rows, drafted.split.training).sum() < ROWS / 2
+    else:
+        assert drafted.embeddings is None

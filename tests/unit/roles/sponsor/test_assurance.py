@@ -20,7 +20,8 @@ from tests.support.training.digits import digits_spec
     ],
 )
 def test_a_plan_says_what_protects_the_model(audit_rate: float, trainers: list[str], expected: Assurance) -> None:
-    assert describe_trust(digits_spec(audit_rate=audit_rate), trainers)["trust"] == PLAN_WORDING[expected]
+    label = "poison" if expected is Assurance.NONE else "trust"  # which is printed as a warning
+    assert describe_trust(digits_spec(audit_rate=audit_rate), trainers)[label] == PLAN_WORDING[expected]
 
 
 @pytest.mark.parametrize("wording", [PLAN_WORDING, CARD_WORDING])

@@ -74,8 +74,8 @@ def test_an_export_takes_the_best_of_what_is_there():
 
 def test_the_start_is_exported_only_if_training_has_diverged():
     worse = curve_of([1, 3, 2])
-    assert worse.best.step == 20 and "no checkpoint beats the start" in str(describe_results(worse, "cid-20"))
-    assert "before its first step" in describe_results(curve_of([1, None]), "cid-0")[-1]
+    assert worse.best.step == 20 and "no checkpoint beats the start" in str(describe_results(worse, "cid-20", None))
+    assert "before its first step" in describe_results(curve_of([1, None]), "cid-0", None)[-1]
 
 
 def test_measuring_takes_a_small_part_of_a_short_run():

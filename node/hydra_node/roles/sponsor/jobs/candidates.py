@@ -91,9 +91,10 @@ class Candidates:
                 _log.warning("taking the trained model, since it cannot be compared with the baseline: %s", error)
             if found and self.home:
                 records.save_assessment(self.home, checkpoint, found)
-        if found and self.wants_trained:
-            return msgspec.structs.replace(found, exports_baseline=False)
-        return found
+        # A job that names its model can reach the same checkpoint as one that does not, and then finds its record.
+        validation = self.trained.validation
+        may_export_baseline = bool(validation and validation.may_export_baseline) and not self.wants_trained
+        return found and msgspec.structs.replace(found, exports_baseline=found.prefers_baseline and may_export_baseline)
 
     @property
     def exports_baseline(self) -> bool:

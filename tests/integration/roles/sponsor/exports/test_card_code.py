@@ -17,14 +17,14 @@ from tests.support.training.pretrained import save_model
 pytestmark = pytest.mark.slow
 
 WORDS = ("good", "bad", "very", "film")
-RESPONSE_LOSS = """
-import torch
+RESPONSE_BITS = """
+import math, torch
 def score(row):
     assert isinstance(predict(row["prompt"]), str)
     prompt = encode(row["prompt"])
     response = tokenizer(row["completion"] + (tokenizer.eos_token or ""), return_tensors="pt").input_ids
     labels = torch.cat([torch.full_like(prompt, -100), response], 1)
-    return model(torch.cat([prompt, response], 1), labels=labels).loss.item()
+    return model(torch.cat([prompt, response], 1), labels=labels).loss.item() * response.numel() / math.log(2)
 """
 SCORES = {
     Task.TEXT_CLASSIFICATION: "score = lambda row: predict(row['premise'], row['hypothesis']) == row['label']",
@@ -81,10 +81,12 @@ def test_the_cards_code_reproduces_the_cards_score(tmp_path, monkeypatch, task, 
     card = (tmp_path / "out" / "README.md").read_text(encoding="utf-8")
     assert tmp_path.name not in card and ("only in 8 bits" in card) == has_8_bits
 
-    scoring = f"{SCORES.get(task, RESPONSE_LOSS)}\nresult = [score(row) for row in inputs]"
+    scoring = f"{SCORES.get(task, RESPONSE_BITS)}\nresult = [score(row) for row in inputs]"
     score = np.mean(run_card_code(tmp_path / "out", scoring, rows[90:]))
+    if task is Task.CAUSAL_LM:
+        score /= np.mean([len(row["completion"]) for row in rows[90:]])
     results = card.partition("## Results by group")[2]
-    stated, percent = re.search(r"(?:accuracy|loss per token) ([\d.]+)(%?)", results).groups()
+    stated, percent = re.search(r"(?:accuracy|bits per byte) ([\d.]+)(%?)", results).groups()
     last_digit = 10 ** -len(stated.partition(".")[2])
     assert 0 < score * (100 if percent else 1) == pytest.approx(float(stated), abs=0.51 * last_digit)
 

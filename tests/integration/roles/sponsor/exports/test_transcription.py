@@ -9,9 +9,9 @@ import transformers
 
 from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
+from hydra_node.datasets.columns import with_role
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.predictions import predict
-from hydra_node.evaluation.word_error import WordErrors
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.roles.sponsor.jobs import training_data
 from tests.support.recordings import recording, tone
@@ -75,8 +75,9 @@ def test_every_way_to_run_a_strangers_export_gives_the_trained_words(workshop, b
         transcribe(workshop.root / spoken(workshop, "છ", 3)["file_name"])
 
     tested = [(clips[0], "A, c d."), (clips[1], "છ"), (clips[1], "..."), (tone(3000, 6), "છ છ છ")]
-    scores = predict(out, drafted.recipe, ({"audio": clip, "text": text} for clip, text in tested))
-    assert scores == [WordErrors(2, 3), WordErrors(0, 1), None, WordErrors(0, 3)]
+    [recorded] = with_role(drafted.recipe.columns, "input")
+    scores = predict(out, drafted.recipe, ({recorded.name: clip, "text": text} for clip, text in tested))
+    assert [(each.total, each.size) for each in scores if each.size] == [(2, 3), (0, 1), (0, 3)] and not scores[2].size
 
 
 @pytest.mark.slow

@@ -18,7 +18,8 @@ from hydra_node.models import memory_plan, saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs import trained_model
+from tests.support.training.exports import export_folder
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -108,7 +109,7 @@ def test_changes_that_16_bits_cannot_hold_survive_the_export_of_a_job_without_ad
     program, _ = create_job(ipfs, save_model("llama", tmp_path / "base"), ANSWERS, lora=0)
     parameters = program.read_parameters() * np.float32(1.001)
     checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
-    export.write_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
+    export_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
 
     assert transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out").dtype is torch.bfloat16
     assert 'subfolder="float32"' in (tmp_path / "out" / "README.md").read_text()
@@ -122,7 +123,7 @@ def test_weights_of_8_bits_are_widened_and_the_card_says_so(ipfs, tmp_path, monk
     base = save_model("llama", tmp_path / "base", tie_word_embeddings=False)
     program, parameters = create_job(ipfs, base, ANSWERS)
     checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
-    export.write_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
+    export_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
 
     [stored] = (each for name, each in program.read_frozen().items() if "embed_tokens" in name)
     assert stored.encoding is Encoding.INT8

@@ -6,18 +6,17 @@ import pytest
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.evaluation import groups, records, statistics, wanted
+from hydra_node.evaluation import groups, outcome_text, wanted
+from hydra_node.evaluation.comparison import count_confusions, score_slices
 from hydra_node.evaluation.holdout import HoldoutRows
-from hydra_node.evaluation.results import BaselineComparison, Estimate, Metric, Outcome
+from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict
+from hydra_node.evaluation.results import Outcome
 from hydra_node.protocol.campaigns.reading import infer_columns, to_items
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
+from hydra_node.roles.sponsor.jobs import records
 from tests.support.ipfs.datasets import create, write_files
-
-
-def summarize(names, scores, baseline=None, metric=Metric.ACCURACY):
-    parts = groups.divide(range(len(names)), groups.by_name("label", names), [])
-    return statistics.summarize(metric, parts, np.array(scores, float), baseline and np.array(baseline, float))
+from tests.support.scores import summarize
 
 
 @pytest.mark.parametrize(
@@ -39,30 +38,28 @@ def test_eleven_rows_give_a_wide_interval():
     assert (score.value, score.low, score.high) == pytest.approx((0.909, 0.623, 0.984), abs=1e-3)
 
 
-@pytest.mark.parametrize("metric", [Metric.ACCURACY, Metric.ERROR])
+@pytest.mark.parametrize("metric", [Metric.ACCURACY, Metric.RMSE])
 def test_a_gain_and_a_loss_are_found_behind_an_unchanged_total(metric):
     # The two intervals of 50% and 60% overlap, so only a paired test can tell them apart.
     before, after = ([row < right for right in rights for row in range(100)] for rights in ((50, 60, 50), (60, 50, 52)))
     slices = summarize("a" * 100 + "b" * 100 + "c" * 100, after, before, metric)
-    rise, fall = [BaselineComparison.BETTER, BaselineComparison.WORSE][:: 1 if metric is Metric.ACCURACY else -1]
+    rise, fall = [Verdict.BETTER, Verdict.WORSE][:: 1 if metric is Metric.ACCURACY else -1]
     assert [each.change.verdict for each in slices] == [
-        BaselineComparison.WITHIN_CHANCE,
+        Verdict.WITHIN_CHANCE,
         rise,
         fall,
-        BaselineComparison.WITHIN_CHANCE,
+        Verdict.WITHIN_CHANCE,
     ]
 
 
 def test_one_lucky_class_among_many_is_chance():
-    assert summarize("a" * 6, [1] * 6, [0] * 6)[1].change.verdict is BaselineComparison.BETTER
-    assert (
-        summarize("a" * 6 + "bcdefg", [1] * 12, [0] * 6 + [1] * 6)[1].change.verdict is BaselineComparison.WITHIN_CHANCE
-    )
+    assert summarize("a" * 6, [1] * 6, [0] * 6)[1].change.verdict is Verdict.BETTER
+    assert summarize("a" * 6 + "bcdefg", [1] * 12, [0] * 6 + [1] * 6)[1].change.verdict is Verdict.WITHIN_CHANCE
 
 
 def test_a_large_confusion_matrix_keeps_the_mistakes_and_every_row():
     names = [f"class {number}" for number in range(40)]
-    found = statistics.confusion([*names, "wolf"], [*names, "zebra"])
+    found = count_confusions([*names, "wolf"], [*names, "zebra"])
     assert np.shape(found.counts) == (21, 21) and np.sum(found.counts) == 41
     assert found.counts[found.classes.index("wolf")][found.classes.index("zebra")] == 1
 
@@ -83,20 +80,23 @@ def test_every_suggested_want_selects_exactly_its_rows_in_a_campaign(tmp_path, d
         )
     assert len(parts) == (4 + 3 + 2) + (4 * 3 + 4 * 2 + 3 * 2)
     for part in parts:
-        wants = parse_wants(wanted.suggest([(part.conditions, Estimate(0, 0, 0.1))], 1, rows.trained), view)
+        wants = parse_wants(wanted.suggest([(part.conditions, Estimate(0, 0, 0.1, 40))], 1, rows.trained), view)
         members = [row for row, numbers in enumerate(find_groups(view, wants, found)) if view.classes in numbers]
         assert members == part.rows
 
 
 def test_a_card_renders_no_markup_of_a_class():
     overall, *slices = summarize(["<img src=x>|\n# a"] * 10, [1] * 10)
-    card = outcome_text.for_card(Outcome(job=1, test="t", metric=Metric.ACCURACY, overall=overall, slices=slices))
+    outcome = Outcome(job=1, model="job 1", test="t", metric=Metric.ACCURACY, overall=overall, slices=slices)
+    card = outcome_text.for_card(outcome)
     assert "=<img" not in card and "\n# a" not in card and "| 10 | 100.0% | 72.2% to 100.0% |" in card
 
 
 def test_a_damaged_outcome_cannot_fail_an_export(tmp_path, caplog):
     overall, *slices = summarize("ab", [1.5, 2], [1, 1], Metric.LOSS)
-    outcome = Outcome(job=2, baseline=1, test="t", metric=Metric.LOSS, overall=overall, slices=slices)
+    outcome = Outcome(
+        job=2, model="job 2", reference="job 1", test="t", metric=Metric.LOSS, overall=overall, slices=slices
+    )
     records.save_outcome(tmp_path, "cid", outcome)
     assert records.load_outcome(tmp_path, "cid") == outcome
     next(tmp_path.rglob("*.json")).write_text("{")
@@ -129,13 +129,13 @@ def test_balancing_is_suggested_only_for_a_small_group(tmp_path, rows, is_fair):
 
 def test_the_word_error_of_a_group_is_its_errors_over_its_words():
     parts = groups.divide(range(4), [], [groups.by_name("speaker", "aabb")])
-    errors, words = np.array([1.0, 0, 2, 2]), np.array([1.0, 9, 4, 6])
-    slices = statistics.summarize(Metric.WORD_ERROR, parts, errors / words, 1 / words, words)
+    predictions = [Prediction(errors, words) for errors, words in [(1, 1), (0, 9), (2, 4), (2, 6)]]
+    slices = score_slices(Metric.WORD_ERROR, parts, predictions, [each._replace(total=1) for each in predictions])
     assert [each.score.value for each in slices] == pytest.approx([0.25, 0.1, 0.4])
     assert [each.change.difference for each in slices] == pytest.approx([0.05, -0.1, 0.2])
 
 
 def test_a_few_flawless_clips_give_no_interval():
     parts = groups.divide(range(4), [], [])
-    [overall] = statistics.summarize(Metric.WORD_ERROR, parts, np.zeros(4), None, np.ones(4))
+    [overall] = score_slices(Metric.WORD_ERROR, parts, [Prediction(0, 1)] * 4)
     assert (overall.score.value, overall.score.high) == (0, None)
