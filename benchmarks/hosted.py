@@ -22,7 +22,7 @@ from harness.hosted_group import COMMAND_SECONDS, Computer, Group, finish
 def time_job(group: Group, out: str, *options: str) -> float:
     """Return the seconds until a job's model is exported, print when each stage began, and wait for its settlement."""
     began = time.monotonic()
-    job = group.start_job(Computer.ANN, out, *options)
+    job = group.start_job(Computer.ANN, out, "--no-early-stopping", *options)  # so that all jobs do the same work
     stages: dict[str, float] = {}
 
     def is_exported() -> bool:

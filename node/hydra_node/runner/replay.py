@@ -37,7 +37,7 @@ class Offense(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class ReplayVerdict:
     """The outcome of a replay.
 
     Attributes:
@@ -49,7 +49,7 @@ class Verdict:
     result: Vector | None = None
 
 
-def replay(model: Model, samples: SampleSource, state: TrainState, step: SignedStep) -> Verdict:
+def replay(model: Model, samples: SampleSource, state: TrainState, step: SignedStep) -> ReplayVerdict:
     """Recompute a step. Contributions are judged first, and the owners' sums only if all of them are true.
 
     Args:
@@ -69,7 +69,7 @@ def replay(model: Model, samples: SampleSource, state: TrainState, step: SignedS
 
 def replay_in_parts(
     model: Model, samples: SampleSource, state: TrainState, step: SignedStep
-) -> Iterator[Verdict | None]:
+) -> Iterator[ReplayVerdict | None]:
     """Like `replay`, but yield None after each contribution, so that other work can use the model in between."""
     spec = model.program.spec
     record = step.record
@@ -88,20 +88,20 @@ def replay_in_parts(
             vectors.sum_into(total, [computed.vector], [weights[index]], initial=total)
             yield None
     if culprits:
-        yield Verdict(culprits)
+        yield ReplayVerdict(culprits)
         return
 
     result = quantize(total, CODECS[spec.codec], rounding_key(record.step))
-    yield Verdict(dict.fromkeys(_false_owners(step, result), Offense.SUM), result)
+    yield ReplayVerdict(dict.fromkeys(_false_owners(step, result), Offense.SUM), result)
 
 
 def replay_contribution(
     model: Model, samples: SampleSource, state: TrainState, record: StepRecord, peer: str
-) -> Verdict:
+) -> ReplayVerdict:
     """Recompute only what `peer` contributed to a checked step. `replay` convicts whomever this does."""
     computed = _recompute(model, samples, state, record, peer)
     offense = _judge_contribution(record, record.contributors.index(peer), computed)
-    return Verdict({} if offense is None else {peer: offense})
+    return ReplayVerdict({} if offense is None else {peer: offense})
 
 
 def false_sample_counts(record: StepRecord) -> dict[str, Offense]:

@@ -27,7 +27,7 @@ TAKEOVER_SECONDS = 60.0
 Start = Callable[[], contextlib.AbstractAsyncContextManager["Host"]]
 
 
-class Candidate:
+class ElectionCandidate:
     """A process that can run the node of `folder` by entering `start()`.
 
     Attributes:

@@ -23,7 +23,7 @@ from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.tasks import TaskOwner, in_background
 from hydra_node.session import peer_key
 from hydra_node.session.config import InvalidConfigError, read_setting
-from hydra_node.session.election import Candidate
+from hydra_node.session.election import ElectionCandidate
 from hydra_node.session.recovery import Recovery
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
@@ -92,7 +92,7 @@ class WalletNode:
         """Yield a guest, and run the node whenever no other process does. The caller handles `jobs` itself."""
         with self._register(Rank.COMMAND, client) as me:
             me.update(attending=jobs)
-            candidate = Candidate(self.folder, me, partial(self.running, client))
+            candidate = ElectionCandidate(self.folder, me, partial(self.running, client))
             async with candidate.run_election(), self.guest(client) as host:
                 yield host
 
@@ -112,7 +112,7 @@ class WalletNode:
         with self._register(Rank.EXCLUSIVE, client) as me:
             me.update(is_protected=is_protected)
             start = partial(self.running, client, options, is_named=True)
-            candidate = Candidate(self.folder, me, start)
+            candidate = ElectionCandidate(self.folder, me, start)
             async with candidate.run_election():
                 assert candidate.host is not None
                 watch = partial(peer_key.watch, candidate.host, partial(self.guest, client))
@@ -172,7 +172,7 @@ class WalletNode:
 
         with self._register(Rank.SERVICE, client) as me:
             me.update(until_idle=until_idle)
-            async with Candidate(self.folder, me, run_node).run_election():
+            async with ElectionCandidate(self.folder, me, run_node).run_election():
                 await finished.wait()
 
     def hand_over(self, report: Listener, job: int, submission: int | None = None) -> None:

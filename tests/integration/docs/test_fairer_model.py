@@ -88,7 +88,8 @@ def test_a_campaign_can_be_named_wherever_data_is(folder: Path) -> None:
     assert client.create_dataset("campaign:2").export(folder / "copy.parquet") == rows
     client.storage.keep("campaign:2")
     [outcome] = client.evaluate(1, test="campaign:2")
-    assert f"{BANK_ROWS} of the {rows} test rows also occur" in outcome.warnings[0]
+    trained_on = BANK_ROWS - client.job(1).curve().samples
+    assert f"{trained_on} of the {rows} test rows also occur" in outcome.warnings[0]
     following = client.create_campaign(CampaignRequest(reference="campaign:2", reward=100))
     assert sum(group.reference for group in following.status().coverage) == rows
     with pytest.raises(HydraError, match="1 is a training job"):

@@ -5,7 +5,6 @@ import csv
 import os
 import re
 import subprocess
-import sys
 from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,6 +17,7 @@ from hydra_node.hosting.folder import HostFolder, HostOptions
 from tests.support.commands import PASSWORD, run_in
 from tests.support.gateway import new_phone, open_page, phone_browser, shows, submit
 from tests.support.hub import require_model
+from tests.support.model_cards import run_card_code
 from tests.support.paths import ROOT
 from tests.support.tutorials import blocks_in
 
@@ -39,12 +39,6 @@ BASE_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 LABELS = ("delivery", "login", "praise")
 # Which of each label's texts go where.
 IN_FILE, ON_PHONE, UNSEEN = slice(0, 18), slice(18, 22), slice(22, 27)
-CLASSIFY = """
-import sys, transformers
-folder, *texts = sys.argv[1:]
-print(*(answer["label"] for answer in transformers.pipeline("text-classification", folder)(texts)))
-assert "hydra_node" not in sys.modules
-"""
 Texts = dict[str, list[str]]
 """Support requests by their label."""
 
@@ -115,7 +109,7 @@ def reader(tmp_path: Path, texts: Texts) -> Terminal:
 
 def accuracy_without_hydra(model: Path, texts: Texts) -> float:
     labels = {text: label for label in LABELS for text in texts[label][UNSEEN]}
-    answers = subprocess.check_output([sys.executable, "-c", CLASSIFY, model, *labels], text=True).split()
+    answers = run_card_code(model, "result = list(map(predict, inputs))", list(labels))  # it may be the free model
     return sum(answer == label for answer, label in zip(answers, labels.values(), strict=True)) / len(labels)
 
 
@@ -142,7 +136,7 @@ def test_a_first_model_takes_three_commands() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_own_data_becomes_a_model_without_a_wallet(reader: Terminal, texts: Texts) -> None:
-    assert "logistic regression" in reader.run(TRAIN_LOCALLY)
+    assert re.search("baseline: (character n-grams|frozen embeddings), accuracy", reader.run(TRAIN_LOCALLY))
     assert accuracy_without_hydra(reader.checkout / "my-model", texts) >= 0.8
     [try_model] = re.findall(r"`([^`]*my-model/predict.py[^`]*)`", README.read_text(encoding="utf-8"))
     assert reader.run([try_model]).split()[-1] == "delivery"

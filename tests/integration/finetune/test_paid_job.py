@@ -15,7 +15,7 @@ from tests.support.hub import require_model
 from tests.support.paths import ROOT
 
 DATA = ROOT / "examples" / "demo" / "requests.csv"
-SCHEDULE = ("--lora=8", "--steps=32", "--batch=32")
+SCHEDULE = (f"--model={TEXT_MODEL}", "--lora=8", "--steps=32", "--batch=32", "--no-early-stopping")
 CLASSIFY = """
 import sys
 sys.modules["hydra_node"] = sys.modules["peft"] = None

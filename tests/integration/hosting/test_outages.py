@@ -86,7 +86,8 @@ def open_campaign(sponsor: Client, title: str, **options: int) -> int:
 
 def long_job(sponsor: Client) -> JobRequest:
     data = table(sponsor.config.home / "rows.csv", seed=1)
-    return JobRequest(model="mlp", data=data, columns=LABELED, training=TrainingOptions(steps=100_000, min_trainers=1))
+    training = TrainingOptions(steps=100_000, min_trainers=1)
+    return JobRequest(model="mlp", data=data, columns=LABELED, training=training, early_stopping=False)
 
 
 def fresh(chain: ChainClient):

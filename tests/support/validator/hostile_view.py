@@ -26,7 +26,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.protocol.jobs.segments import SignedStep, check_signed
-from hydra_node.runner.replay import Verdict, replay
+from hydra_node.runner.replay import ReplayVerdict, replay
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, SWARM, program
 from tests.support.validator.simulated_trainers import run_action
 
@@ -135,7 +135,7 @@ class HostileView:
         self._append(replace(made, rejected={self.leader: note}), result, with_vote=with_vote)
         self.position = self.position._replace(state=bytes(state.to_bytes()))
 
-    def accuse_everything(self) -> list[Verdict]:
+    def accuse_everything(self) -> list[ReplayVerdict]:
         """Replay each contribution that the victim has signed, on the state that it names."""
         model, verdicts = FlatModel.of(self._program), []
         for commitment, vector in self._signed:

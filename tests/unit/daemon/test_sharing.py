@@ -17,7 +17,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.runner import disk
-from hydra_node.session.election import Candidate
+from hydra_node.session.election import ElectionCandidate
 from hydra_node.session.registry import Rank, processes, register, request_stop
 from tests.support.systems import WINDOWS
 
@@ -28,9 +28,9 @@ def fast_polls(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextlib.asynccontextmanager
-async def process(folder: Path, rank: Rank) -> AsyncIterator[Candidate]:
+async def process(folder: Path, rank: Rank) -> AsyncIterator[ElectionCandidate]:
     with register(folder, rank) as me:
-        candidate = Candidate(folder, me, partial(Host.start, folder))
+        candidate = ElectionCandidate(folder, me, partial(Host.start, folder))
         async with candidate.run_election():
             yield candidate
 

@@ -1,4 +1,4 @@
-"""A job exports its trained model only if the held-out rows support that, and its report claims no more than they do."""
+"""A job exports its trained model only if the held-out rows support that, and claims no more than they do."""
 
 import numpy as np
 import pytest

@@ -35,7 +35,7 @@ from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence
 from hydra_node.runner import accusations
 from hydra_node.runner.journal import Journal, checkpoint_interval
-from hydra_node.runner.replay import Offense, Verdict, replay_contribution, replay_in_parts, sampler_after
+from hydra_node.runner.replay import Offense, ReplayVerdict, replay_contribution, replay_in_parts, sampler_after
 from hydra_validator.audit.follower import Follower, RefutedStep
 
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
@@ -158,7 +158,7 @@ class _StepReplay:
     """The replay of the whole step in `file`, between two of its parts."""
 
     file: str
-    parts: Iterator[Verdict | None]
+    parts: Iterator[ReplayVerdict | None]
     seconds: float = 0.0
 
 
@@ -315,7 +315,7 @@ def replay(setting: Setting, file: str, peer: str | None) -> ReplayProgress:
     return ReplayProgress(True, seconds, Refuted(verdict.culprits, evidence))
 
 
-def _replay_next_part(loaded: _Loaded, file: str) -> tuple[Verdict | None, float]:
+def _replay_next_part(loaded: _Loaded, file: str) -> tuple[ReplayVerdict | None, float]:
     started = time.process_time()
     running = loaded.step_replay
     loaded.step_replay = None  # after an error, the replay begins anew

@@ -18,7 +18,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.evaluation.curve import ValidationCurve, steps_to_drop
 from hydra_node.protocol.jobs.estimate import checkpoint_bytes
-from hydra_node.roles.sponsor.jobs.private_records import load_record, save_record
+from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.system import filesystem
 
