@@ -10,6 +10,7 @@ from sklearn.datasets import load_iris
 
 from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions
 from hydra_node.datasets.readers.frames import to_frame
+from hydra_node.evaluation.holdout import Holdout
 from hydra_node.roles.sponsor.jobs import records
 
 pytestmark = pytest.mark.slow
@@ -43,7 +44,7 @@ def test_test_sets_stay_off_the_disk_and_do_not_accumulate(tmp_path: Path) -> No
     jobs = [bytes([number]) for number in range(records.KEPT_FRAMES + 1)]
     for job in jobs:
         frame = to_frame(pd.DataFrame({"text": [f"private {job.hex()}"]}))
-        records.save_holdout(tmp_path, job, records.Holdout(frame, (), ReadOptions()))
+        records.save_holdout(tmp_path, job, Holdout(frame, (), ReadOptions()))
     held = [bool(records.load_holdout(tmp_path, job).source.splits) for job in jobs]
     assert held == [False] + [True] * records.KEPT_FRAMES
     assert not any(b"private" in file.read_bytes() for file in tmp_path.rglob("*") if file.is_file())
