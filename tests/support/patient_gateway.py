@@ -9,9 +9,12 @@ from typing import Any
 from unittest import mock
 
 from hydra_node.cli.main import main
+from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, _Wave
 from hydra_node.gateway.compute.schedule import Pace
 from hydra_node.gateway.protocol import Answer
+
+CANCELLATION_CHECK_SECONDS = 0.1
 
 
 class PatientPool(BrowserPool):
@@ -45,7 +48,10 @@ class PatientPool(BrowserPool):
     def _begin(self, wave: _Wave) -> None:
         super()._begin(wave)
         with self._changed:
-            self._changed.wait_for(lambda: not wave.outstanding)
+            while not self._changed.wait_for(lambda: not wave.outstanding, CANCELLATION_CHECK_SECONDS):
+                # A convicted gateway closes its workload, which blocks the event loop until this thread ends.
+                # Answers arrive through that loop, so waiting for them alone would be a deadlock.
+                cancellation_check.get()()
 
 
 if __name__ == "__main__":
