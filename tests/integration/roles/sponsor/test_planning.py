@@ -189,7 +189,7 @@ def test_pickled_weights_are_refused_rather_than_ignored(draft, tmp_path):
 def test_only_assistant_turns_are_targets(ipfs, draft, tmp_path, notes, kind):
     turns = [("system", "S"), ("user", "a?"), ("assistant", "A."), ("user", "b?"), ("assistant", "Bé.")]
     chat = [{"role": role, "content": content} for role, content in turns]
-    spec = draft(kind, ([Column("chat", "messages")], [{"chat": chat}, {"chat": chat[:2]}]))
+    spec = draft(kind, ([Column("chat", "messages")], [{"chat": chat}, {"chat": chat[:2]}]), validation_split=0)
     assert [targets for _, targets in decoded(ipfs, spec, tmp_path / kind)] == ["A.</s>Bé.</s>"]
     assert "1 row skipped because no assistant message follows a prompt" in notes
 
@@ -205,7 +205,7 @@ def test_long_text_is_split_without_loss_and_truncation_is_reported(ipfs, draft,
 def test_short_job_publishes_only_the_rows_that_it_needs(ipfs, tmp_path):
     data = str(sharded.write(ipfs, *TEXTS, license_name="CC0-1.0"))
     plan = plan_request(ipfs, model=save_model("bert", tmp_path), data=data, training=TrainingOptions(steps=2, batch=3))
-    assert (plan.train, plan.validation) == (6, 2)
+    assert (plan.train, plan.validation.samples) == (6, 4)  # two of the ten texts, each with its copy
 
 
 FIRST_GRADIENTS = """
@@ -226,8 +226,7 @@ def test_program_and_first_gradient_do_not_depend_on_the_sponsors_processor(ipfs
     untrained = save_model("llama", tmp_path / "llama")
     (untrained / "model.safetensors").unlink()
     # A classifier's output layer is fitted in float arithmetic, and so is exempt (decision 0167).
-    ratings = [Column("text", "text"), Column("label", "number", "label")], TEXTS[1]
-    cases = [(save_model("bert", tmp_path / "bert"), ratings, 2), (untrained, ANSWERS, 0), ("cnn", PHOTOS, 0)]
+    cases = [(save_model("gpt2", tmp_path / "gpt2"), ANSWERS, 2), (untrained, ANSWERS, 0), ("cnn", PHOTOS, 0)]
     jobs = [(str(model), str(sharded.write(ipfs, *data, license_name="none")), lora) for model, data, lora in cases]
     command = [sys.executable, "-c", FIRST_GRADIENTS, ipfs._given, json.dumps(jobs)]
     native = subprocess.check_output(command, text=True)

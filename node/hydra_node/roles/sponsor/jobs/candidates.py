@@ -140,8 +140,10 @@ class Candidates:
 
     def _assess(self) -> Assessment | None:
         validation = self.trained.validation
+        if not (validation and validation.rows):
+            return None
         recipe = self.recipe
-        if not (validation and validation.rows) or isinstance(recipe, ModuleRecipe):
+        if isinstance(recipe, ModuleRecipe):
             return None
         from hydra_node.evaluation.assessment import EXAMPLES, assess
         from hydra_node.evaluation.predictions import metric_of, predict  # imports torch
