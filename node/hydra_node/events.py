@@ -268,7 +268,7 @@ class ModelExported(Event, frozen=True, tag="model"):
 
     `metrics` is as `Job.measure` returns it, or empty. Until the job `is_final`, an audit may still find a false step.
     `assessment` has the fields of an `Assessment` as JSON values, if the model was compared with a baseline. If it says
-    `exports_baseline`, the file holds the free model instead of the trained one.
+    `exports_baseline`, the file holds the baseline, and the `metrics` of the discarded model are under `trained`.
     """
 
     cid: str

@@ -216,7 +216,7 @@ def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | Non
         return {"conclusion": conclusion, "has_failed": assessment.has_failed, "scores": scores, "examples": examples}
     if curve.baseline is None:
         return None
-    scores = [f"free model: {validation_text.describe_baseline(curve.baseline)}, cross-validated"]
+    scores = [f"free model, cross-validated: {validation_text.describe_baseline(curve.baseline)}"]
     conclusion = "the trained model is compared with the free one when it is exported"
     return {"conclusion": conclusion, "has_failed": False, "scores": scores, "examples": []}
 

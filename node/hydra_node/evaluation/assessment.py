@@ -10,16 +10,21 @@ With few rows or many disagreements, only a clear win does that.
 from collections.abc import Sequence
 
 from hydra_node.evaluation import statistics
-from hydra_node.evaluation.metrics import Change, Metric, Prediction, Verdict, gives_one_answer
+from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict, gives_one_answer
 from hydra_node.evaluation.results import Assessment, Example, Validation
 
 TOLERATED_LOSS = 0.02
 """How much worse than the free model an exported model may really be: in accuracy, or as a share of an error."""
 EXAMPLES = 3
+_FEW_ROWS = 30
 
 
 def assess(
-    metric: Metric, validation: Validation, trained: Sequence[Prediction], reference: Sequence[Prediction]
+    metric: Metric,
+    validation: Validation,
+    trained: Sequence[Prediction],
+    reference: Sequence[Prediction],
+    further: Sequence[Prediction] = (),
 ) -> Assessment | None:
     """Judge a trained model by its predictions for the held-out rows.
 
@@ -28,6 +33,7 @@ def assess(
         validation: What the job's plan has prepared.
         trained: The trained model's prediction for each of `validation.rows`.
         reference: The baseline's predictions for the same rows or, without a baseline, those of the untrained model.
+        further: The trained model's predictions for rows of other classes, if the held-out rows all have one class.
 
     Returns:
         None if no row could be scored.
@@ -37,34 +43,52 @@ def assess(
         return None
     trained = [ours for ours, _ in pairs]
     reference = [theirs for _, theirs in pairs]
-    has_failed = metric is not Metric.BITS_PER_BYTE and gives_one_answer(trained)
+    has_failed = metric is not Metric.BITS_PER_BYTE and gives_one_answer([*trained, *further])
 
     baseline = validation.baseline
-    prefers_baseline = False
-    if baseline and baseline.has_failed == has_failed:
-        prefers_baseline = not is_at_least_as_good(metric, statistics.compare(metric, trained, reference))
-    elif baseline:
+    change = statistics.compare(metric, trained, reference, variance_factor=validation.design_effect)
+    if baseline is None:
+        # No cross-validation speaks for an untrained model, so it gets no benefit of the doubt.
+        prefers_baseline = metric.sign * change.difference < 0
+    elif baseline.has_failed != has_failed:
         prefers_baseline = has_failed
+    else:
+        prefers_baseline = not is_at_least_as_good(metric, change)
 
-    caveats = [validation.caveat] if validation.caveat else []
-    if metric is Metric.ACCURACY and len({each.truth for each in trained}) == 1:
-        caveats.append("all held-out rows have the same class, so they cannot show whether the model knows any other")
     examples = []
     if metric in (Metric.BITS_PER_BYTE, Metric.WORD_ERROR):
         written = [(ours, theirs) for ours, theirs in pairs[:EXAMPLES] if ours.truth]
         examples = [Example(ours.prompt, ours.truth, theirs.answer, ours.answer) for ours, theirs in written]
+    variance_factor = validation.design_effect * statistics.SELECTION_VARIANCE
+    score = statistics.estimate(metric, trained, variance_factor=variance_factor)
+    exports_baseline = prefers_baseline and validation.may_export_baseline
     return Assessment(
         metric=metric,
-        trained=statistics.estimate(metric, trained, variance_factor=statistics.SELECTION_VARIANCE),
-        change=statistics.compare(metric, trained, reference, variance_factor=statistics.SELECTION_VARIANCE),
+        trained=score,
+        change=statistics.compare(metric, trained, reference, variance_factor=variance_factor),
         baseline=baseline,
         has_failed=has_failed,
         prefers_baseline=prefers_baseline,
-        exports_baseline=prefers_baseline and validation.may_export_baseline,
+        exports_baseline=exports_baseline,
         speakers=validation.speakers,
-        caveats=caveats,
+        caveats=_find_caveats(validation, trained, baseline.score if baseline and exports_baseline else score),
         examples=examples,
     )
+
+
+def _find_caveats(validation: Validation, trained: Sequence[Prediction], exported: Estimate) -> list[str]:
+    """Return what limits the meaning of the scores, given the score of the model that is `exported`."""
+    caveats = [validation.caveat] if validation.caveat else []
+    if len(trained) < _FEW_ROWS:
+        caveats.append("so few held-out rows say little about the trained model; add rows, or pass --test")
+    baseline = validation.baseline
+    if baseline and baseline.metric is Metric.ACCURACY:
+        if (exported.low or 0) <= baseline.commonest_share:
+            share = baseline.metric.format_value(baseline.commonest_share)
+            caveats.append(f"always answering the most common class scores {share}, which this does not clearly beat")
+        if len({each.truth for each in trained}) == 1:
+            caveats.append("all held-out rows have the same class, so they say nothing about any other")
+    return caveats
 
 
 def is_at_least_as_good(metric: Metric, change: Change) -> bool:

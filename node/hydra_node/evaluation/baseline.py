@@ -11,6 +11,7 @@ trained model can later be compared with the baseline on the same rows, after bo
 
 import math
 import warnings
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -131,8 +132,10 @@ def choose_baseline(
     if not folds:
         return None
     by_method = {each.method: _cross_validate(each, folds, label) for each in candidates}
+    copies = statistics.design_effect(Counter(split.keys[np.concatenate(folds)].tolist()))
+    variance_factor = copies * statistics.CROSS_VALIDATION_VARIANCE
     scores = {
-        method: statistics.estimate(metric, [*by_row.values()], variance_factor=statistics.CROSS_VALIDATION_VARIANCE)
+        method: statistics.estimate(metric, [*by_row.values()], variance_factor=variance_factor)
         for method, by_row in by_method.items()
     }
     has_failed = {method: gives_one_answer([*by_row.values()]) for method, by_row in by_method.items()}
@@ -144,12 +147,16 @@ def choose_baseline(
     start = None
     if untrained := untrained or by_method.get(FreeMethod.EMBEDDINGS):
         shared = [row for row in by_row if row in untrained]
-        start = statistics.compare(metric, [untrained[row] for row in shared], [by_row[row] for row in shared])
+        pair = ([predictions[row] for row in shared] for predictions in (untrained, by_row))
+        start = statistics.compare(metric, *pair, variance_factor=copies)
+    [(_, commonest)] = Counter(each.truth for each in by_row.values()).most_common(1)
     summary = Baseline(
         method=best.method.value,
         metric=metric,
         score=scores[best.method],
-        held_out=statistics.estimate(metric, held_out),
+        held_out=statistics.estimate(metric, held_out, variance_factor=copies),
+        fitted_rows=len(best.rows),
+        commonest_share=commonest / len(by_row) if metric is Metric.ACCURACY else 0.0,
         untrained=start,
         has_failed=has_failed[best.method],
     )
@@ -205,7 +212,7 @@ def _find_candidates(
         lengths = [len(text_of(recipe, row)) for row in data.read(np.sort(split.validation))]
         rows = _sample_rows(split, int(_MAX_CHARACTERS / (1 + np.mean(lengths))))
         cells = [(text_of(recipe, row), row[label.name]) for row in data.read(rows)]
-        if any(text.strip() for text, _ in cells):
+        if sum(bool(text.strip()) for text, _ in cells) >= 2:
             yield ngram_candidate(rows, [text for text, _ in cells], np.array([each for _, each in cells]), label)
 
 
@@ -219,12 +226,13 @@ def _sample_rows(split: Split, affordable: int) -> Indices:
 
 def ngram_candidate(rows: Indices, texts: Sequence[str], labels: Labels, label: Column) -> Candidate:
     """Return a linear support vector machine on the TF-IDF of character n-grams, for the `texts` of some `rows`."""
-    vectorizer = ngram_vectorizer(max_features=_MAX_NGRAM_WEIGHTS // len(label.names))
+    # The export lists its n-grams. Those of a single row predict nothing, but could spell out an address in that row.
+    vectorizer = ngram_vectorizer(min_df=2, max_features=_MAX_NGRAM_WEIGHTS // len(label.names))
     features = vectorizer.fit_transform(texts)
     ngrams = vectorizer.get_feature_names_out().tolist()
 
     def fit(features: Any, labels: Labels) -> FreeModel:
-        arrays = _fit_linear(LinearSVC(tol=0.01, random_state=0), features, labels, label)
+        arrays = _fit_linear(LinearSVC(C=0.7, tol=0.01, random_state=0), features, labels, label)
         return FreeModel(FreeMethod.NGRAMS, arrays | {"idf": vectorizer.idf_}, list(label.names), ngrams)
 
     return Candidate(FreeMethod.NGRAMS, rows, features, labels, fit)

@@ -7,6 +7,7 @@ model that writes text shows the loss. `assessment` measures such a model's real
 
 import math
 from dataclasses import dataclass
+from functools import partial
 from typing import Self
 
 from hydra_node.compute.data.samples import SampleSource
@@ -16,7 +17,7 @@ from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.evaluation.curve import MAX_SAMPLES, Criterion, CurvePoint, ValidationCurve
 from hydra_node.evaluation.metrics import Metric, Prediction
-from hydra_node.evaluation.results import Baseline
+from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe
@@ -30,14 +31,14 @@ class CheckpointScorer:
     model: FlatModel
     samples: SampleSource
     recipe: Recipe
-    baseline: Baseline | None
+    validation: Validation
 
     @classmethod
-    def of(cls, ipfs: IpfsClient, model: FlatModel, baseline: Baseline | None = None) -> Self:
-        """Open the validation split of a model's job. Raises StorageError."""
+    def of(cls, ipfs: IpfsClient, model: FlatModel, validation: Validation | None = None) -> Self:
+        """Open the validation split of a model's job, with what its plan has prepared. Raises StorageError."""
         program = model.program
         _, held_out = open_samples(ipfs, program).split(program.spec)
-        return cls(model, held_out.head(MAX_SAMPLES), read_recipe(program), baseline)
+        return cls(model, held_out.head(MAX_SAMPLES), read_recipe(program), validation or Validation())
 
     def extend(self, curve: ValidationCurve, parameters: Vector, step: int) -> ValidationCurve:
         """Load the `parameters` after `step` all-reduce steps into the model, and add their point to a curve."""
@@ -46,12 +47,15 @@ class CheckpointScorer:
         checkpoint = cid_of(b"".join(checkpoint_buffers(program, parameters, step)))
         figures = self._measure(list(score_samples(self.model, self.samples)))
         point = CurvePoint(step * program.spec.inner_steps, str(checkpoint), **figures)
-        return ValidationCurve(curve.points, len(self.samples), self._criterion(), self.baseline).with_point(point)
+        return ValidationCurve(curve.points, len(self.samples), self._criterion(), self.validation.baseline).with_point(
+            point
+        )
 
     def _measure(self, scores: list[Score]) -> dict[str, float | None]:
         """Return the fields of a `CurvePoint` that follow from the score of each sample."""
-        from hydra_node.evaluation.statistics import estimate  # only a sponsor's installation has SciPy
+        from hydra_node.evaluation import statistics  # only a sponsor's installation has SciPy
 
+        estimate = partial(statistics.estimate, variance_factor=self.validation.design_effect)
         # A stranger's program can return any numbers.
         scores = [each for each in scores if each.targets > 0]
         if not scores or not all(math.isfinite(value) for each in scores for value in each):

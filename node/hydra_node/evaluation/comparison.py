@@ -20,7 +20,6 @@ from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
 from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome, Slice
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.exported.free_model import FREE_MODEL_FILE
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
 
@@ -38,6 +37,7 @@ class Contender(NamedTuple):
         training: The dataset of the model's job, in which test rows are looked for. None if it is not at hand.
         held_out: The indices of the rows of `training` from which the model has not learned.
         balanced_by: The columns by which the job has balanced its training.
+        is_baseline: Whether the model is its job's free or untrained model.
     """
 
     name: str
@@ -46,6 +46,7 @@ class Contender(NamedTuple):
     training: sharded.DatasetReader | None = None
     held_out: Collection[int] = ()
     balanced_by: Sequence[str] = ()
+    is_baseline: bool = False
 
 
 class _Run(NamedTuple):
@@ -88,9 +89,11 @@ def _read_recipe(contender: Contender) -> KnownRecipe:
     file = contender.folder / RECIPE_FILE
     if not file.is_file():
         raise UnsupportedModelError(
-            f"{contender.folder} has no {RECIPE_FILE}",
-            expected="a job's number, or a folder that Hydra has exported",
-            remedy="export the model again",
+            f"{contender.folder} has no {RECIPE_FILE}"
+            if contender.folder.is_dir()
+            else f"{contender.folder} is not a folder",
+            expected="a job's number, or a folder that this version of Hydra has exported",
+            remedy="check the name",
         )
     recipe = decode_recipe(file.read_bytes())
     if isinstance(recipe, ModuleRecipe) or not recipe.columns:
@@ -119,7 +122,12 @@ def _run(contender: Contender, recipe: KnownRecipe, rows: HoldoutRows) -> _Run:
 
 
 def score_slices(
-    metric: Metric, parts: Sequence[Members], predictions: Sequence[Prediction], reference: Sequence[Prediction] = ()
+    metric: Metric,
+    parts: Sequence[Members],
+    predictions: Sequence[Prediction],
+    reference: Sequence[Prediction] = (),
+    *,
+    variance_factor: float = 1.0,
 ) -> list[Slice]:
     """Return the score of each part, of which the first has all rows, with its change from any `reference`."""
 
@@ -127,13 +135,19 @@ def score_slices(
         return [scored[row] for row in part.rows]
 
     slices = [
-        Slice(each.name, each.kind, len(each.rows), statistics.estimate(metric, within(each, predictions)))
+        Slice(
+            each.name,
+            each.kind,
+            len(each.rows),
+            statistics.estimate(metric, within(each, predictions), variance_factor=variance_factor),
+        )
         for each in parts
     ]
     if not reference:
         return slices
     overall, *changes = (
-        statistics.compare(metric, within(part, predictions), within(part, reference)) for part in parts
+        statistics.compare(metric, within(part, predictions), within(part, reference), variance_factor=variance_factor)
+        for part in parts
     )
     # The comparison on all rows is the one question that was asked beforehand, so the groups must not dilute it.
     changes = [overall, *(statistics.control_false_discoveries(metric, changes) if changes else ())]
@@ -154,7 +168,9 @@ def _find_warnings(run: _Run, scored_rows: int) -> list[str]:
 def _outcome(test: str, parts: Sequence[Members], run: _Run, reference: _Run | None) -> Outcome:
     contender = run.contender
     training = contender.training
-    overall, *slices = score_slices(run.metric, parts, run.predictions, reference.predictions if reference else ())
+    before = reference.predictions if reference else ()
+    copies = statistics.design_effect(run.rows.keys)
+    overall, *slices = score_slices(run.metric, parts, run.predictions, before, variance_factor=copies)
     slices.sort(key=lambda each: (run.metric.sign * each.score.value, -each.rows, each.name))
     large = [each for each in slices if each.rows >= MIN_ROWS]
 
@@ -177,7 +193,7 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, reference: _Run | N
     return Outcome(
         job=contender.job,
         model=contender.name,
-        is_free_model=(contender.folder / FREE_MODEL_FILE).is_file(),
+        is_baseline=contender.is_baseline,
         reference=reference.contender.name if reference else "",
         test=test,
         metric=run.metric,

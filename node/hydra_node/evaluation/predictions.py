@@ -121,6 +121,8 @@ def _run_transformers(
     def ignore(_decision: str) -> None:
         """The sponsor saw these notes when the job was planned."""
 
+    # The folder may be a stranger's. This refuses what `--model` refuses, such as an adapter that imports a module.
+    base_model.locate(str(folder), ignore)
     model = base_model.load(folder, recipe.task, labels=(), seed=0, note=ignore).eval()
     if recipe.task is Task.TRANSCRIPTION:
         with library_errors("transcribe the rows"):

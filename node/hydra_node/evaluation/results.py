@@ -18,6 +18,8 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
         metric: What the scores measure.
         score: The cross-validated score, which estimates how the model that is fitted on all rows does on new ones.
         held_out: The score on the job's held-out rows, when the model is fitted on the job's training rows.
+        fitted_rows: The number of rows on which the exported model is fitted, held-out ones included.
+        commonest_share: For a classifier, the accuracy of always answering the most common class.
         untrained: How the job's own model compares with the free model before any training.
         has_failed: Whether the free model gives one answer for everything.
     """
@@ -26,6 +28,8 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
     metric: Metric
     score: Estimate
     held_out: Estimate
+    fitted_rows: int = 0
+    commonest_share: float = 0.0
     untrained: Change | None = None
     has_failed: bool = False
 
@@ -37,6 +41,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
         samples: The number of the job's validation samples. A long text gives several.
         dataset: The CID of the sponsor's dataset. Empty for the samples of a sponsor's own module.
         rows: The indices of the held-out rows in that dataset on which the model is assessed.
+        design_effect: How many times copies among these rows multiply the variance of a score.
         share: The sponsor's `validation_split`, or None for the default.
         speakers: For speech, the number of speakers of whom the job trains on no recording.
         caveat: What limits the meaning of a score on these rows, as a clause for the sponsor. Usually empty.
@@ -49,6 +54,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
     samples: int = 0
     dataset: str = ""
     rows: tuple[int, ...] = ()
+    design_effect: float = 1.0
     share: float | None = None
     speakers: int = 0
     caveat: str = ""
@@ -76,8 +82,8 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
         change: The comparison with the `baseline` or, if the task has no free model, with the untrained model.
         baseline: The best free model, if the task has one.
         has_failed: Whether the trained model gives one answer for everything.
-        prefers_baseline: Whether the free model is the safer choice of the two.
-        exports_baseline: Whether the export holds the free model. It does not if the sponsor has named a model.
+        prefers_baseline: Whether the free or the untrained model is the safer choice of the two.
+        exports_baseline: Whether the export holds that model. It does not if the sponsor has named a model.
         speakers: For speech, the number of held-out speakers.
         caveats: What limits the meaning of these scores, as clauses for the sponsor.
         examples: A few texts that both models have written. They quote the data, so no export contains them.
@@ -127,7 +133,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         job: The job's number, or None for a local run or a folder.
         model: The model's name, such as "job 2" or the name of its folder.
-        is_free_model: Whether the model is a free one, which was exported in place of a trained one.
+        is_baseline: Whether the model is a job's free or untrained model, instead of its trained one.
         reference: The name of the model with which this one was compared on the same rows, or "".
         test: The name of the test set, without its folder.
         metric: "accuracy", "root mean squared error", "bits per byte" or "word error".
@@ -146,7 +152,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     job: int | None
     model: str
-    is_free_model: bool = False
+    is_baseline: bool = False
     reference: str = ""
     test: str
     metric: Metric

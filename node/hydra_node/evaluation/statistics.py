@@ -1,7 +1,8 @@
 """Intervals for scores, and paired tests of whether two models differ by more than chance."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -43,7 +44,7 @@ def estimate(metric: Metric, predictions: Sequence[Prediction], *, variance_fact
     if _counts_correct_rows(metric, predictions):
         trials = math.ceil(rows / variance_factor)
         low, high = stats.binomtest(round(mean * trials), trials).proportion_ci(CONFIDENCE, method="wilson")
-        return Estimate(mean, float(low), float(high), rows)
+        return Estimate(mean, min(mean, float(low)), max(mean, float(high)), rows)
     root = math.sqrt if metric is Metric.RMSE else float
     if values.min() == values.max():  # an interval of no width would claim that a few flawless clips prove perfection
         return Estimate(root(mean), None, None, rows)
@@ -82,6 +83,15 @@ def compare(
         p_value = float(2 * stats.t.sf(abs(differences.mean()) / standard_error, rows - 1))
     difference = score.value - before.value
     return Change(before, difference, margin, p_value, _verdict(metric, difference, p_value))
+
+
+def design_effect(copies: Mapping[Any, int]) -> float:
+    """Return the `variance_factor` for rows that share inputs, given how many rows have each input.
+
+    A model answers all copies of an input alike, so twenty copies of ten rows prove no more than the ten rows do
+    (Kish 1965, "Survey Sampling").
+    """
+    return sum(count**2 for count in copies.values()) / sum(copies.values()) if copies else 1.0
 
 
 def control_false_discoveries(metric: Metric, changes: Sequence[Change]) -> list[Change]:

@@ -28,12 +28,9 @@ def warn_of_weak_start(baseline: Baseline, *, is_paid: bool) -> str:
     start = baseline.untrained
     if start is None or start.verdict is not Verdict.WORSE or baseline.has_failed:
         return ""
-    score = baseline.metric.format_value(start.reference.value + start.difference)
+    gap = baseline.metric.format_difference(start.difference)
     effort = "paying for training" if is_paid else "training"
-    return (
-        f"warning: {effort} may gain nothing, since the untrained model ({score}) is clearly worse than the free "
-        f"baseline ({baseline.metric.format_value(start.reference.value)})"
-    )
+    return f"warning: {effort} may gain nothing, since the untrained model is clearly worse than the baseline ({gap})"
 
 
 def describe_point(curve: ValidationCurve, point: CurvePoint) -> str:
@@ -53,7 +50,7 @@ def announce(curve: ValidationCurve, point: CurvePoint, job: int | None) -> Vali
         text += f" (baseline {curve.baseline.metric.format_value(curve.baseline.held_out.value)})"
     up_to_it = ValidationCurve(curve.points[: curve.points.index(point) + 1], criterion=curve.criterion)
     is_best = point == up_to_it.best
-    if is_best and point.step and curve.criterion is not Criterion.LATEST:
+    if is_best and up_to_it.beats_start and curve.criterion is not Criterion.LATEST:
         text += ", the best so far"
     return Validated(text, point.step, curve.metrics_at(point), is_best, job=job)
 
@@ -90,10 +87,10 @@ def describe_assessment(assessment: Assessment) -> list[str]:
     change = assessment.change
     voices = f" of {pluralize(assessment.speakers, 'speaker')} whom it has not heard" if assessment.speakers else ""
     lines = [conclude(assessment), f"trained model: {metric} {assessment.trained.format(metric)}{voices}"]
-    if baseline:
-        lines.append(f"free model: {describe_baseline(baseline)}, cross-validated")
     reference = "free" if baseline else "untrained"
-    lines.append(f"{reference} model on the trained model's rows: {metric} {change.reference.format(metric)}")
+    lines.append(f"{reference} model on the same rows: {metric} {metric.format_value(change.reference.value)}")
+    if baseline:
+        lines.append(f"free model, cross-validated: {describe_baseline(baseline)}")
     return lines + [f"warning: {each}" for each in assessment.caveats]
 
 
@@ -110,8 +107,9 @@ def conclude(assessment: Assessment) -> str:
         text = f"FAILED: the trained model {ONE_ANSWER}"
     if not assessment.prefers_baseline:
         return text
-    is_ahead = assessment.metric.sign * change.difference > 0 and not assessment.has_failed
-    text += "; the free model is the safer choice" if is_ahead else "; the free model wins"
+    has_lost = change.verdict is Verdict.WORSE or assessment.has_failed
+    winner = "the free model" if baseline else "the untrained model"
+    text += f"; {winner} wins" if has_lost else f"; {winner} is the safer choice"
     return text + (", and is exported" if assessment.exports_baseline else ", but you get the model that you asked for")
 
 

@@ -10,6 +10,7 @@ speakers and to transcripts, instead of to recordings.
 """
 
 import hashlib
+import math
 import unicodedata
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -33,6 +34,7 @@ MIN_SPEAKERS = 5
 MIN_SENTENCES = 30
 """Fewer different transcripts are a closed set, such as digits or commands, all of which the model must learn."""
 _EXCESS_SHARE = 0.25  # by which the held-out rows may exceed their intended share, since copies come as a whole
+_CHANCE_DEVIATIONS = 3.5  # which one honest dataset in thousands exceeds
 _GREETING_CHARACTERS = 12
 _UNSTABLE = "adding rows can change which ones are held out, so this score cannot be compared with another job's"
 
@@ -82,11 +84,27 @@ def split_by_keys(keys: Keys, share: float | None) -> Split:
     """Hold out the rows whose keys lie in the lowest `share` of the range of keys. See `split_dataset`."""
     fraction = DEFAULT_SHARE if share is None else share
     is_held_out = keys / 2**64 < fraction
-    if not fraction or 0 < is_held_out.mean() <= min(fraction + _EXCESS_SHARE, (1 + fraction) / 2):
+    if not fraction:
         return _split_of(keys, ~is_held_out, is_held_out)
-    # Among few different inputs, chance can hold out none, or one that most rows share.
+    if _is_crafted(np.unique(keys) / 2**64 < fraction, fraction):
+        # Nobody who gives only a part of the rows can foresee a hash of them all.
+        salt = hashlib.blake2b(np.sort(keys).tobytes()).digest()
+        keys = np.array([_hash(salt, key.to_bytes(8)) for key in keys.tolist()], np.uint64)
+    elif 0 < is_held_out.mean() <= min(fraction + _EXCESS_SHARE, (1 + fraction) / 2):
+        return _split_of(keys, ~is_held_out, is_held_out)
+    # Among few different inputs, chance can also hold out none, or one that most rows share.
     is_held_out = _hold_out_by_count(keys, max(1, int(len(keys) * fraction)), is_required=bool(share))
     return replace(_split_of(keys, ~is_held_out, is_held_out), caveat=_UNSTABLE)
+
+
+def _is_crafted(is_held_out: NDArray[np.bool_], fraction: float) -> bool:
+    """Return whether far more of the different inputs are held out than chance explains.
+
+    The hash is public, so a contributor can vary each row until it is held out. With a tenth of the data, it would own
+    half of the validation split, and could steer the score, the stop and the export. Such rows always raise the count.
+    """
+    expected = fraction * len(is_held_out)
+    return bool(is_held_out.sum() > expected + _CHANCE_DEVIATIONS * math.sqrt(expected * (1 - fraction)) + 1)
 
 
 def describe_split(split: Split, scored: int) -> list[str]:
@@ -175,7 +193,11 @@ def _speech_keys(data: sharded.DatasetReader) -> tuple[Keys, Keys, Keys]:
 
 
 def _input_key(columns: Sequence[Column], row: Row) -> int:
-    return _hash(*(_identify(column, row[column.name]) for column in columns))
+    cells = [(column.name, _identify(column, row[column.name])) for column in columns]
+    if len(columns) == 1 and columns[0].kind not in ("number", "category"):
+        return _hash(cells[0][1])  # the only text or photo, whatever its column is called
+    # Gaps do not count, since a column that only later rows fill is at first not read at all.
+    return _hash(*(part for name, cell in cells if cell for part in (_fold(name), cell)))
 
 
 def _identify(column: Column, value: Any) -> bytes:
@@ -185,6 +207,8 @@ def _identify(column: Column, value: Any) -> bytes:
     match column.kind:
         case "text":
             return _fold(value)
+        case "number" | "category":
+            return _fold(name_of(column, value))  # one later cell, such as "5+", turns numbers into categories
         case "messages":
             return _fold(_opening(value))
         case "image":

@@ -1,5 +1,6 @@
 """A job exports its trained model only if the held-out rows support that, and claims no more than they do."""
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -104,3 +105,30 @@ def test_better_is_rare_between_equal_models_and_usual_after_a_gain_of_ten_point
         ours, theirs = ([Prediction(float(each != loser), 1) for each in winners] for loser in (1, 0))
         called_better += statistics.compare(Metric.ACCURACY, ours, theirs).verdict is Verdict.BETTER
     assert fewest <= called_better <= most
+
+
+def test_copies_of_a_few_rows_prove_no_more_than_those_rows() -> None:
+    trained, free = answers([True] * 10) * 20, answers([True] * 8 + [False] * 2) * 20
+    copies = Validation(design_effect=statistics.design_effect(dict.fromkeys(range(10), 20)))
+    found = assess(Metric.ACCURACY, copies, trained, free)
+    assert found and found.change.verdict is Verdict.WITHIN_CHANCE and (found.trained.low or 1) < 0.75
+
+
+def test_rows_of_other_classes_expose_a_model_that_knows_only_the_held_out_one() -> None:
+    constant = [predict_label("common", "common")] * 100
+    found = assess(Metric.ACCURACY, validation(), constant, constant, [predict_label("common", "rare")])
+    assert found and found.has_failed and found.exports_baseline
+
+
+def test_a_default_language_model_that_training_has_spoiled_is_exported_untrained() -> None:
+    trained, untrained = ([Prediction(bits + row % 3, 10) for row in range(30)] for bits in (40, 30))
+    found = assess(Metric.BITS_PER_BYTE, Validation(may_export_baseline=True), trained, untrained)
+    assert found and conclude(found).endswith("the untrained model wins, and is exported")
+
+
+def test_an_export_that_may_only_know_the_common_class_says_so() -> None:
+    rows = answers([True] * 70 + [False] * 30)
+    for share, is_warned in ((0.5, False), (0.74, True)):
+        free = msgspec.structs.replace(validation().baseline, commonest_share=share)
+        found = assess(Metric.ACCURACY, Validation(baseline=free, may_export_baseline=True), rows, rows)
+        assert found and ("most common class scores" in "".join(found.caveats)) is is_warned

@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.models.splitting import Split, describe_split, split_dataset
+from hydra_node.models.splitting import Split, describe_split, split_by_keys, split_dataset
 from tests.support.ipfs.datasets import Memory, create, write_files
 
 SPEECH = (Column("audio", "audio"), Column("text", "text", "completion"), Column("client_id", "text", "unused"))
@@ -31,9 +31,10 @@ def recordings(pairs: Sequence[tuple[int, int]]) -> list[Row]:
     [
         ("text,label", lambda n: f"this is what person {n} wrote about it,{'ab'[n % 2]}"),
         ("size,town,label", lambda n: f"{n * n / 7},town {n // 100},{'ab'[n % 2]}"),
+        ("size,children,note,label", lambda n: f"{n / 7},{n % 5 if n < 200 else '5+'},{'x' * (n > 300)},{'ab'[n % 2]}"),
         ("prompt,completion", lambda n: f"what is {n} and one?,it is {n + 1}"),
     ],
-    ids=["texts", "table", "prompts"],
+    ids=["texts", "table", "changing columns", "prompts"],
 )
 def test_adding_and_shuffling_rows_moves_no_old_row(tmp_path, header, line) -> None:
     def held_out(numbers: list[int]) -> set[int]:
@@ -81,3 +82,11 @@ def test_every_word_of_a_closed_set_is_trained_on() -> None:
     split = split_rows(SPEECH, recordings([(row // 50, row % 10) for row in range(300)]))
     assert set(split.training % 10) == set(range(10)) and set(split.validation // 50).isdisjoint(split.training // 50)
     assert "sentences were also trained on" in split.caveat
+
+
+def test_a_contributor_cannot_craft_rows_that_fill_the_validation_split() -> None:
+    random = np.random.default_rng(0)
+    honest = random.integers(2**64, size=910, dtype=np.uint64)
+    crafted = random.integers(2**60, size=90, dtype=np.uint64)
+    split = split_by_keys(np.concatenate([honest, crafted]), None)
+    assert np.mean(split.validation >= len(honest)) < 0.2 and "cannot be compared" in split.caveat

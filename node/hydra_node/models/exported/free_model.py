@@ -7,6 +7,8 @@ loaded, so the fitted numbers are copied into arrays, from which a few lines of 
 
 import json
 import unicodedata
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -32,7 +34,7 @@ class FreeMethod(StrEnum):
     NGRAMS = "character n-grams"
     EMBEDDINGS = "frozen embeddings"
     BOOSTING = "gradient boosting"
-    LINEAR = "linear regression on the inputs"
+    LINEAR = "linear model"
 
 
 @dataclass(frozen=True)
@@ -63,13 +65,10 @@ class FreeModel:
         file = folder / FREE_MODEL_FILE
         if not file.is_file():
             return None
-        try:
-            with safetensors.safe_open(file, framework="numpy") as opened:
-                metadata = opened.metadata() or {}
-                classes, ngrams = json.loads(metadata["classes"]), json.loads(metadata["ngrams"])
+        with _explain_damage(), safetensors.safe_open(file, framework="numpy") as opened:
+            metadata = opened.metadata() or {}
+            classes, ngrams = json.loads(metadata["classes"]), json.loads(metadata["ngrams"])
             return cls(FreeMethod(metadata["method"]), safetensors.numpy.load_file(file), classes, ngrams)
-        except (safetensors.SafetensorError, KeyError, ValueError) as error:
-            raise UnsupportedModelError(f"cannot read {file}: {error}", remedy="export the model again") from error
 
     def to_bytes(self) -> bytes:
         """Return the contents of the file that `read` reads."""
@@ -79,19 +78,21 @@ class FreeModel:
 
     def predict(self, features: Any) -> list[str] | list[float]:
         """Return the class name or the number for each row of `features`, a dense or sparse matrix (N, features)."""
-        if self.method is FreeMethod.BOOSTING:
-            scores = self._sum_trees(features)
-        else:
-            scores = features @ self.arrays["weight"].T + self.arrays["bias"]
-        if self.classes:
-            return [self.classes[index] for index in scores.argmax(axis=1)]
-        return [float(each) for each in scores[:, 0]]
+        with _explain_damage():
+            if self.method is FreeMethod.BOOSTING:
+                scores = self._sum_trees(features)
+            else:
+                scores = features @ self.arrays["weight"].T + self.arrays["bias"]
+            if self.classes:
+                return [self.classes[index] for index in scores.argmax(axis=1)]
+            return [float(each) for each in scores[:, 0]]
 
     def count_ngrams(self, texts: list[str]) -> Any:
         """Return the features of texts for a model of character n-grams, as a sparse matrix (texts, features)."""
         vectorizer = ngram_vectorizer(vocabulary=self.ngrams)
-        vectorizer.idf_ = self.arrays["idf"]
-        return vectorizer.transform(texts)
+        with _explain_damage():
+            vectorizer.idf_ = self.arrays["idf"]
+            return vectorizer.transform(texts)
 
     def _sum_trees(self, features: NDArray[np.float32]) -> NDArray[np.float64]:
         arrays = self.arrays
@@ -102,8 +103,21 @@ class FreeModel:
                 inner = nodes[rows]
                 goes_left = features[rows, arrays["feature"][inner]] <= arrays["threshold"][inner]
                 nodes[rows] = np.where(goes_left, arrays["left"][inner], arrays["right"][inner])
+                if (nodes[rows] <= inner).any():  # children follow their parents, or a crafted file could loop for ever
+                    raise ValueError("a tree has a cycle")
             scores[:, output] += arrays["value"][nodes]
         return scores
+
+
+@contextmanager
+def _explain_damage() -> Iterator[None]:
+    """Raise UnsupportedModelError if a free model's file cannot be read, or its arrays do not fit together."""
+    try:
+        yield
+    except (safetensors.SafetensorError, LookupError, TypeError, ValueError) as error:
+        raise UnsupportedModelError(
+            f"{FREE_MODEL_FILE} is damaged: {error}", remedy="export the model again"
+        ) from error
 
 
 def ngram_vectorizer(**options: Any) -> Any:

@@ -86,7 +86,9 @@ def test_n_grams_are_exported_for_a_language_that_the_model_lacks(client, seen, 
     assert "training may gain nothing" in seen[seen.index(plan) + 1].message
     assert "the free model wins, and is exported" in exported.message
     assert "the free model wins" in (out / "README.md").read_text(encoding="utf-8")
-    assert json.loads((out / "metrics.json").read_text())["assessment"]["exports_baseline"]
+    metrics = json.loads((out / "metrics.json").read_text())
+    assert metrics["assessment"]["exports_baseline"]
+    assert metrics["after"]["accuracy"] == plan.baseline["score"]["value"] > metrics["trained"]["accuracy"]
     assert {each.suffix for each in out.iterdir()} == {".safetensors", ".json", ".py", ".md"}
     assert run_script(out, f"xx {words[1]}") == "bad"
     assert run_card_code(out, "result = [predict(each) for each in inputs]", words) == ["good", "bad", "so-so"]
@@ -104,6 +106,11 @@ def test_frozen_embeddings_are_exported_and_predict_what_was_reported(client, tm
     [outcome] = client.evaluate(tmp_path / "out", test=test)
     answers = run_card_code(tmp_path / "out", "result = [predict(each) for each in inputs]", list(test.text))
     assert outcome.overall.score.value == np.mean(answers == test.label)
+
+    # peft would import any module that an adapter's config names, such as a script in the same folder.
+    (tmp_path / "out" / "adapter_config.json").write_text('{"peft_type": "LORA", "megatron_core": "out.predict"}')
+    with pytest.raises(HydraError, match="is an adapter"):
+        client.evaluate(tmp_path / "out", test=test)
 
 
 def test_a_named_model_is_exported_and_one_command_shows_that_it_is_worse(client, tmp_path) -> None:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,7 +15,9 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import with_role
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.metrics import Metric
 from hydra_node.evaluation.results import Assessment
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -28,6 +31,8 @@ from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
     from hydra_node.evaluation.comparison import Contender
+
+_FURTHER_ROWS = 100
 
 _log = logging.getLogger(__name__)
 
@@ -98,7 +103,7 @@ class Candidates:
 
     @property
     def exports_baseline(self) -> bool:
-        """Whether the job's export is the free model."""
+        """Whether the job's export is its baseline."""
         return bool(self.assessment and self.assessment.exports_baseline)
 
     @property
@@ -110,11 +115,16 @@ class Candidates:
         """Return the exported model for a comparison on a test set, after the other candidate if that is wanted."""
         validation = self.trained.validation
         name = f"job {self.trained.job_id}" if self.trained.job_id else "the model"
-        chosen = self.contender(name, self.chosen_folder)
+        if validation and validation.may_export_baseline and self.wants_trained:
+            name += " (trained)"
+        chosen = self.contender(name, self.chosen_folder)._replace(is_baseline=self.exports_baseline)
         if not (with_alternative and validation and self.assessment):
             return [chosen]
         if self.exports_baseline:
-            return [self.contender("the trained model", self.trained_folder), chosen._replace(name=f"{name} (free)")]
+            return [
+                self.contender("the trained model", self.trained_folder),
+                chosen._replace(name=f"{name} (baseline)"),
+            ]
         other = "the free model" if validation.baseline else "the untrained model"
         return [self.contender(other, self.baseline_folder), chosen]
 
@@ -153,7 +163,14 @@ class Candidates:
         reference = list(validation.baseline_predictions)
         if not validation.baseline:
             reference = predict(self.baseline_folder, recipe, data.read(validation.rows), generations=EXAMPLES)
-        return assess(metric_of(recipe), validation, trained, reference)
+        further = []
+        truths = {each.truth for each in trained if each.size}
+        if metric_of(recipe) is Metric.ACCURACY and len(truths) == 1:
+            # Such rows cannot expose a model that knows only their class.
+            [label] = with_role(recipe.columns, "label")
+            others = (row for row in data if label.names[row[label.name]] not in truths)
+            further = predict(self.trained_folder, recipe, islice(others, _FURTHER_ROWS))
+        return assess(metric_of(recipe), validation, trained, reference, further)
 
     def _save(self, name: str, parameters: Vector | None) -> Path:
         """Create a folder with the job's recipe and, if there are `parameters`, the job's model with those."""

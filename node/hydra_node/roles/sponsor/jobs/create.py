@@ -93,7 +93,9 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             copy_inputs(planned.spec, store, WalletNode(session).block_store())
             if inputs.holdout:
                 records.save_holdout(session.config.home, planned.spec.digest(), inputs.holdout)
-            records.save_own_job(session.config.home, planned.spec.digest(), planned.validation)
+            earlier = records.load_own_job(session.config.home, planned.spec.digest())
+            if not (earlier and earlier.may_export_baseline):  # the job that has left the model open still needs that
+                records.save_own_job(session.config.home, planned.spec.digest(), planned.validation)
             escrow = partial(_escrow_and_follow, session, planned, price, key, request=request, delivery=delivery)
 
     # 4. Escrow the reward. Stay until validators hold the inputs or, with `wait`, until the job has ended.
@@ -103,7 +105,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
         warn_of_later_withdrawals(session, inputs, number)
         if inputs.holdout:
             evaluating.remember(session, number, inputs.holdout)
-        _set_early_stopping(session, number, request)
+        _save_choices(session, number, request)
         session.run(partial(resume, session, number=number, delivery=delivery))
     return number
 
@@ -194,7 +196,7 @@ async def _escrow_and_follow(
     def open_on_chain(ipfs: IpfsClient) -> int:
         opening = partial(open_job, session.signer, ipfs, spec, price.offer, price.terms)
         number = opening(key=key, trainers=planned.trainers, report=report)
-        _set_early_stopping(session, number, request)  # in this thread, which Ctrl+C does not stop
+        _save_choices(session, number, request)  # in this thread, which Ctrl+C does not stop
         return number
 
     # The node starts first, since validators ask for the inputs as soon as the job is on chain.
@@ -204,9 +206,11 @@ async def _escrow_and_follow(
     return number
 
 
-def _set_early_stopping(session: Session, number: int, request: JobRequest) -> None:
-    """Let the latest request decide, so that a sponsor can change its mind while the job runs."""
+def _save_choices(session: Session, number: int, request: JobRequest) -> None:
+    """Keep what a request asks for beyond its spec. A repeated request can change early stopping while the job runs."""
     folder = RunFolder.of_job(session.config.home, session.reader, number)
+    if request.model != AUTO_MODEL:
+        folder.set_named_model()
     if request.early_stopping != folder.stops_early():
         folder.set_early_stopping(request.early_stopping)
         session.note(f"early stopping is {'on' if request.early_stopping else 'off'} for job {number}")

@@ -16,6 +16,7 @@ from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import open_program
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.evaluation import outcome_text
+from hydra_node.evaluation.curve import Metrics
 from hydra_node.evaluation.results import Assessment, Outcome
 from hydra_node.evaluation.validation_text import describe_examples, describe_results
 from hydra_node.events import Busy, Listener, ModelExported
@@ -82,8 +83,20 @@ def write_folder(candidates: Candidates, folder: Path, outcome: Outcome | None =
     (folder / CARD_FILE).write_bytes(card)
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:
-        figures = {**trained.metrics, "assessment": _to_json(candidates.assessment)}
+        figures = {**_metrics(trained, candidates.assessment), "assessment": _to_json(candidates.assessment)}
         (folder / "metrics.json").write_text(json.dumps(figures, indent=2), encoding="utf-8", newline="\n")
+
+
+def _metrics(trained: TrainedModel, assessment: Assessment | None) -> Metrics:
+    """Return a job's validation results, in which `after` describes the exported model even if that is the baseline."""
+    if not (trained.metrics and assessment and assessment.exports_baseline):
+        return trained.metrics
+    exported = trained.metrics["before"]
+    if assessment.baseline:
+        score = assessment.baseline.score
+        figures = {assessment.metric.name.lower(): score.value, "low": score.low, "high": score.high}
+        exported = {name: value for name, value in figures.items() if value is not None} | {"samples": score.rows}
+    return {"before": trained.metrics["before"], "after": exported, "trained": trained.metrics["after"]}
 
 
 def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
@@ -108,7 +121,9 @@ def describe_export(trained: TrainedModel, assessment: Assessment | None, path: 
     caveat = "" if trained.is_final else " (not final)"
     headline = f"{path}: the model of {origin} at {steps}{caveat}, {checkpoint}"
     if assessment and assessment.exports_baseline:
-        headline = f"{path}: the free model of {origin}, fitted on all rows"
+        headline = f"{path}: the untrained model of {origin}"
+        if assessment.baseline:
+            headline = f"{path}: the free model of {origin}, fitted on {assessment.baseline.fitted_rows:,} rows"
         option = f"job export {trained.job_id} --step {trained.step}" if trained.job_id else "job create with --model"
         further = (*further, f"to get the trained model instead, run {option}")
     lines = [
@@ -119,7 +134,7 @@ def describe_export(trained: TrainedModel, assessment: Assessment | None, path: 
     ]
     if (path / SCRIPT_FILE).exists():
         lines.append(f"to try the model, run: {script_command(path)}")
-    figures = (trained.metrics, trained.step, trained.is_final, _to_json(assessment))
+    figures = (_metrics(trained, assessment), trained.step, trained.is_final, _to_json(assessment))
     return ModelExported("\n".join(lines), checkpoint, str(path), *figures, job=trained.job_id)
 
 
@@ -172,9 +187,9 @@ async def export_found(session: Session, candidates: Candidates, path: Path, rep
 
 def load_outcome(home: Path, candidates: Candidates) -> Outcome | None:
     """Return the latest results on a test set of the model that a job exports, and not of its alternative. Blocking."""
-    is_free_model = candidates.exports_baseline
+    is_baseline = candidates.exports_baseline
     outcome = records.load_outcome(home, str(candidates.trained.checkpoint))
-    return outcome if outcome and outcome.is_free_model == is_free_model else None
+    return outcome if outcome and outcome.is_baseline == is_baseline else None
 
 
 def rewrite_card(home: Path, ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:

@@ -114,7 +114,7 @@ def _train(
         step = state.step * spec.inner_steps
         if earlier.points and step <= earlier.points[-1].step:  # a resumed run repeats some steps
             return stops_early and earlier.has_plateaued
-        curve = CheckpointScorer.of(ipfs, model, validation.baseline).extend(earlier, state.parameters, state.step)
+        curve = CheckpointScorer.of(ipfs, model, validation).extend(earlier, state.parameters, state.step)
         if state.step and curve.best == curve.points[-1]:
             folder.checkpoints.add(state)  # before the curve names it
         folder.save_curve(curve)

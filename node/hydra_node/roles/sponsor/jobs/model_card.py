@@ -163,13 +163,17 @@ def render_card(
     if assessment and assessment.baseline and assessment.exports_baseline:
         free_method = FreeMethod(assessment.baseline.method)
         facts = {name: value for name, value in facts.items() if name in _FACTS_OF_THE_DATA}
-        facts["Model"] = f"{free_method}, fitted with scikit-learn on the training rows and the held-out rows"
+        facts["Model"] = f"{free_method}, fitted with scikit-learn on {assessment.baseline.fitted_rows:,} rows"
+        if free_method is FreeMethod.NGRAMS:
+            facts["Privacy"] = "the model lists pieces of words from its data, which can reveal names that recur there"
         verification = "This model was fitted on its sponsor's own machine. It contains none of the job's training."
         if free_method is FreeMethod.EMBEDDINGS:
             facts["Base model"] = origin.model
             header["pipeline_tag"] = ""  # a pipeline would not use the free model's output layer
         else:
             header = _license_header("", origin.data_terms)
+    elif assessment and assessment.exports_baseline:
+        facts["Checkpoint"] = "before training, which has made the model worse"
     return _CARD.format(
         header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
         origin=f"Hydra job {trained.job_id}" if trained.job_id else "a local Hydra run",

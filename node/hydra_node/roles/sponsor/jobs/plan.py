@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import Counter, deque
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
@@ -212,12 +212,14 @@ def plan(
 def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft, report: Listener) -> Validation:
     """Choose the rows on which the trained model will be assessed, and fit the baseline that it has to beat there."""
     from hydra_node.evaluation.baseline import fit_baseline  # imports scikit-learn
+    from hydra_node.evaluation.statistics import design_effect
 
     split = draft.split
     assert split is not None
     validation = Validation(
         dataset=draft.provenance.get("dataset", ""),
         rows=tuple(split.validation[:MAX_ASSESSED_ROWS].tolist()),
+        design_effect=design_effect(Counter(split.keys[split.validation].tolist())),
         share=request.training.validation_split,
         speakers=split.speakers,
         caveat=split.caveat,

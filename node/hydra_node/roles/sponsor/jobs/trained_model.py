@@ -7,6 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from hydra_node.chain.bindings.events import Accused, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -105,10 +107,12 @@ async def find_model(
         published = None
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
     own = load_own_job(home, spec.digest())
+    if own and folder.has_named_model():  # a later job with the default model can have the same spec, and so its record
+        own = msgspec.structs.replace(own, may_export_baseline=False)
 
     if measure or (own and step is None):
         try:
-            await complete_curve(ipfs, spec, folder, own.baseline if own else None, published)
+            await complete_curve(ipfs, spec, folder, own, published)
         except (HydraError, OSError) as error:
             if measure:
                 raise

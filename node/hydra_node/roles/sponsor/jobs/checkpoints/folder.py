@@ -62,6 +62,13 @@ class RunFolder:
     def set_early_stopping(self, is_wanted: bool) -> None:
         save_record(self._file("early-stopping.json"), is_wanted)
 
+    def has_named_model(self) -> bool:
+        """Return whether the sponsor has named the model, and so gets that one even if the baseline is better."""
+        return self._file("named-model.json").exists()
+
+    def set_named_model(self) -> None:
+        save_record(self._file("named-model.json"), True)
+
     def unmeasured(self, spec: TrainingSpec) -> list[int]:
         """Return the all-reduce steps of the checkpoints that the curve lacks, with step 0, in ascending order."""
         if not spec.validation_split:

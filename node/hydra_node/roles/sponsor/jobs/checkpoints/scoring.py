@@ -10,7 +10,7 @@ from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
-from hydra_node.evaluation.results import Baseline
+from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import checkpoint_limit
@@ -27,7 +27,7 @@ async def complete_curve(
     ipfs: IpfsClient,
     spec: TrainingSpec,
     folder: RunFolder,
-    baseline: Baseline | None,
+    validation: Validation | None,
     published: tuple[int, Cid] | None = None,
 ) -> None:
     """Measure what a paid job's curve lacks, and save it point by point. The model is loaded only for that long.
@@ -36,7 +36,7 @@ async def complete_curve(
         ipfs: Provides the job's program and samples.
         spec: The job.
         folder: Holds its checkpoints and its curve.
-        baseline: The baseline of its plan, if known.
+        validation: What its plan has prepared, if this machine has planned it.
         published: The all-reduce steps and the CID of the model that a final round has named, if there is one.
 
     Raises:
@@ -51,7 +51,7 @@ async def complete_curve(
         program = open_program(ipfs, spec)
         threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
         model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
-        scorer = CheckpointScorer.of(ipfs, model, baseline)
+        scorer = CheckpointScorer.of(ipfs, model, validation)
         while steps := folder.unmeasured(spec):
             step = steps[0]
             try:

@@ -127,7 +127,7 @@ class CurveTracker:
                 raise HydraError("no validator has delivered it", remedy="check this machine's connection")
 
     async def _measure(self) -> None:
-        await complete_curve(self.host.ipfs, self.spec, self.folder, self.own.baseline)
+        await complete_curve(self.host.ipfs, self.spec, self.folder, self.own)
 
     async def _stop_if_due(self) -> None:
         history = self.client.history
