@@ -30,7 +30,7 @@ import tempfile
 import textwrap
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
@@ -165,7 +165,8 @@ class Trial:
         return str(sharded.write(self.ipfs, self.columns, rows, license_name="none"))
 
     def _plan(self, trainers: list[str]) -> JobPlan:
-        data = _import(self.ipfs, self._store(self.train))  # anew, so that no statistic of a column knows the test set
+        # Anew, so that no statistic of a column knows the test set.
+        data = _import(self.ipfs, self._store(self.train), number=self.arguments.regress)
         options = TrainingOptions(seed=self.seed, image_size=self.arguments.image_size)
         request = JobRequest(model=self.arguments.model, data=str(data.cid), links="home", training=options)
         planned = plan(request, JobInputs({"data": str(data.cid)}, None, trainers), self.ipfs, _ignore)
@@ -266,8 +267,10 @@ def split(data: sharded.DatasetReader, rows: int, test_rows: int | None, seed: i
     return shuffled[held_out : held_out + rows], shuffled[:held_out]
 
 
-def _import(ipfs: IpfsClient, *sources: str, label: str = "") -> sharded.DatasetReader:
-    options = ReadOptions(label=label, keep_unused=False, keep_speakers=True, personal_data="keep")
+def _import(ipfs: IpfsClient, *sources: str, number: str = "") -> sharded.DatasetReader:
+    options = ReadOptions(keep_unused=False, keep_speakers=True, personal_data="keep")
+    if number:
+        options = replace(options, label=number, label_kind="number")
     if len(sources) == 1:  # `gather` would take a dataset as it is
         cid = importing.create(ipfs, sources[0], options, license_name="none", report=_ignore)
     else:
@@ -286,7 +289,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--test-rows", type=int, help=f"default: up to {TEST_ROWS}, or {CHAT_TEST_ROWS} chats")
     parser.add_argument("--seeds", type=int, default=1)
     parser.add_argument("--model", default=AUTO_MODEL, help="a job that names its model never exports a free one")
-    parser.add_argument("--label", default="", help="the column to predict, if it cannot be inferred")
+    parser.add_argument("--regress", default="", metavar="COLUMN", help="predict this column of a table, as a number")
     parser.add_argument("--image-size", type=int, help="for all contenders; half the side takes a quarter of the time")
     parser.add_argument("--contenders", nargs="+", type=Contender, default=DEFAULT_CONTENDERS)
     parser.add_argument("--separately", action="store_true")
@@ -298,7 +301,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     values = defaultdict(list)
     for path, seed in itertools.product(arguments.data, range(1, arguments.seeds + 1)):
         with tempfile.TemporaryDirectory() as folder, offline_ipfs(Path(folder)) as ipfs:
-            data = _import(ipfs, *([str(path)] if path.exists() else str(path).split("+")), label=arguments.label)
+            data = _import(ipfs, *([str(path)] if path.exists() else str(path).split("+")), number=arguments.regress)
             train, test = split(data, arguments.rows, arguments.test_rows, seed)
             print(f"{path.name}, seed {seed}: {len(train):,} rows, and {len(test):,} to test", flush=True)
             for contender, metric, value in Trial(ipfs, data.columns, train, test, seed, arguments).figures():

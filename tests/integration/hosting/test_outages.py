@@ -271,8 +271,9 @@ def test_a_volunteer_goes_on_by_itself_when_its_job_is_lost(host: Hosted, tmp_pa
         with pytest.raises(HydraError, match="restored an older backup"):
             following.wait(300)
         other_data = table(tmp_path / "other.csv", seed=5)
+        training = TrainingOptions(min_trainers=1)
         job = host.owner.create_job(
-            JobRequest(model="mlp", data=other_data, columns=LABELED, training=TrainingOptions(min_trainers=1))
+            JobRequest(model="mlp", data=other_data, columns=LABELED, training=training, early_stopping=False)
         )
         assert job.number == lost.number
         eventually(lambda: chain.escrow.claimed(job.number, ann.address), "pay", 600)

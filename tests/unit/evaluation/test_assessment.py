@@ -1,6 +1,5 @@
 """A job exports its trained model only if the held-out rows support that, and claims no more than they do."""
 
-import msgspec
 import numpy as np
 import pytest
 
@@ -129,6 +128,6 @@ def test_a_default_language_model_that_training_has_spoiled_is_exported_untraine
 def test_an_export_that_may_only_know_the_common_class_says_so() -> None:
     rows = answers([True] * 70 + [False] * 30)
     for share, is_warned in ((0.5, False), (0.74, True)):
-        free = msgspec.structs.replace(validation().baseline, commonest_share=share)
+        free = Baseline(method="trees", metric=Metric.ACCURACY, score=SCORE, held_out=SCORE, commonest_share=share)
         found = assess(Metric.ACCURACY, Validation(baseline=free, may_export_baseline=True), rows, rows)
         assert found and ("most common class scores" in "".join(found.caveats)) is is_warned

@@ -21,7 +21,7 @@ from hydra_node.protocol.jobs.head import Certification, Head
 from hydra_node.roles.sponsor.jobs.checkpoints import fetching
 from hydra_node.roles.sponsor.jobs.checkpoints.fetching import steps_to_try
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
-from hydra_node.roles.sponsor.jobs.checkpoints.tracking import should_cancel
+from hydra_node.roles.sponsor.jobs.checkpoints.tracking import ends_soon, should_cancel
 from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.trained_model import choose_step
 from hydra_node.runner.checkpoints import KeptCheckpoints
@@ -60,6 +60,11 @@ def test_a_run_stops_only_when_nothing_improves(losses, accuracies, stops):
 def test_a_job_is_not_canceled_if_that_would_only_delay_its_refund(certified, cancels):
     head = Head(certifications=(Certification(1, 0, Certificate(certified, b"", b"", ""), 1),))
     assert should_cancel(curve_of([9, 1, 2, 3, 4]), head, steps=100, segment=10) == cancels
+
+
+@pytest.mark.parametrize(("seconds", "notice", "finishes"), [(10, 360, True), (100, 86_400, False), (10, 5, False)])
+def test_a_job_with_seconds_to_go_is_left_to_finish(seconds, notice, finishes):
+    assert ends_soon([(10, 0), (30, 1), (50, seconds)], steps=100, notice_seconds=notice) == finishes
 
 
 def test_an_export_takes_the_best_of_what_is_there():

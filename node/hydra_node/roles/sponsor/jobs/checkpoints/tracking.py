@@ -6,13 +6,13 @@ Nobody else waits for any of this. If it fails or the machine is off, the curve 
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Self
 
-from hydra_node.chain.bindings.events import RoundOpened
+from hydra_node.chain.bindings.events import Certified, RoundOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening
 from hydra_node.compute.spec import TrainingSpec
@@ -32,6 +32,7 @@ from hydra_node.roles.sponsor.jobs.records import load_own_job
 
 POLL_SECONDS = 0.4
 MAX_RETRY_SECONDS = 60.0
+NEGLIGIBLE_SECONDS = 20  # of training, which are not worth a notice of minutes or of a day
 QUIET_FAILURES = 3  # in a row: a validator may just have replaced the state that was asked for
 
 _log = logging.getLogger(__name__)
@@ -41,6 +42,21 @@ def should_cancel(curve: ValidationCurve, head: Head, *, steps: int, segment: in
     """Return whether early stopping should cancel a job of `steps` steps, which are certified `segment` at a time."""
     # Trainers work ahead of the head. If that reaches the end, the notice would delay the refund and save nothing.
     return curve.has_plateaued and head.step_limit(segment) < steps
+
+
+def ends_soon(certified: Sequence[tuple[int, int]], *, steps: int, notice_seconds: int) -> bool:
+    """Return whether a job is so close to its last step that canceling would only delay everybody's pay.
+
+    Args:
+        certified: For each certificate so far, the number of certified steps and the chain's time in seconds.
+        steps: The job's steps.
+        notice_seconds: How long pay and refund would wait after a cancellation.
+    """
+    if len(certified) < 2:
+        return False
+    (first_step, first_time), *_, (last_step, last_time) = certified
+    seconds_per_step = (last_time - first_time) / max(1, last_step - first_step)
+    return (steps - last_step) * seconds_per_step < min(NEGLIGIBLE_SECONDS, notice_seconds)
 
 
 @dataclass(frozen=True)
@@ -134,7 +150,11 @@ class CurveTracker:
         if not self.folder.stops_early() or job_state(history, self.number).canceled_at:
             return
         head = head_of(history, self.number)
-        if should_cancel(self.folder.curve(), head, steps=self.spec.steps, segment=self.segment):
+        if not should_cancel(self.folder.curve(), head, steps=self.spec.steps, segment=self.segment):
+            return
+        certified = [(each.certificate.step, each.timestamp) for each in history.find(Certified, job_id=self.number)]
+        notice_seconds = job_state(history, self.number).notice_seconds
+        if not ends_soon(certified, steps=self.spec.steps, notice_seconds=notice_seconds):
             async with self.folder.turn(Chore.STOPPING):
                 await asyncio.to_thread(self._cancel)
 
