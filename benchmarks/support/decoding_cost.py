@@ -9,14 +9,26 @@ call, such as a write to a slow disk, is therefore not seen.
 
 import asyncio
 import contextlib
+import functools
 import gc
+import os
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from pathlib import Path
 from typing import NamedTuple, Self
 
 TICK_SECONDS = 0.005
-_SCHEDULER_STATISTICS = Path("/proc/thread-self/schedstat")
+
+
+@functools.cache
+def _open_statistics(thread: int) -> int:
+    """Return a descriptor of a thread's scheduler statistics, which stays open.
+
+    Each system call hands the interpreter's lock to a busy worker thread for 5 ms or more. Opening and closing the file
+    in every tick would add tens of milliseconds to the stall that is being measured.
+    """
+    return os.open(f"/proc/self/task/{thread}/schedstat", os.O_RDONLY)
 
 
 class _Clocks(NamedTuple):
@@ -30,7 +42,8 @@ class _Clocks(NamedTuple):
     def read(cls) -> Self:
         waited_nanoseconds = 0
         with contextlib.suppress(FileNotFoundError):  # only Linux tells
-            waited_nanoseconds = int(_SCHEDULER_STATISTICS.read_bytes().split()[1])
+            descriptor = _open_statistics(threading.get_native_id())
+            waited_nanoseconds = int(os.pread(descriptor, 100, 0).split()[1])
         return cls(time.perf_counter(), time.process_time(), waited_nanoseconds / 1e9)
 
     def stall_since(self, earlier: Self) -> float:
