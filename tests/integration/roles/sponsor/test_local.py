@@ -207,6 +207,8 @@ def test_a_diverged_run_does_not_pass_for_a_success(newcomer, seen, tmp_path):
         training=TrainingOptions(steps=40, lr=10),
     )
     with pytest.raises(HydraError, match="diverged"):
-        newcomer.train_locally(request, tmp_path / "out")
+        newcomer.train_locally(replace(request, early_stopping=False), tmp_path / "out")
+    assert "training has diverged" in newcomer.train_locally(request, tmp_path / "stopped").message
+    seen.clear()
     newcomer.train_locally(replace(request, training=TrainingOptions(steps=3, lr=10)), tmp_path / "out")
     assert any("no checkpoint beats the start" in each.message for each in seen)

@@ -52,7 +52,7 @@ def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_p
     assert 3000 < exported.metrics["after"]["rmse"] < 9000
     [plan] = (each for each in seen if isinstance(each, events.Plan))
     assert re.search(r"baseline: .*, root mean squared error .* on 300 rows", plan.message)
-    assert re.search(r"free model: .*, root mean squared error", exported.message)
+    assert re.search(r"free model, cross-validated: .*, root mean squared error", exported.message)
     card = (tmp_path / "out" / "README.md").read_text()
     assert "trained model: root mean squared error" in card and "| root mean squared error |" in card
 
