@@ -77,7 +77,10 @@ def assess(
 
 
 def _find_caveats(validation: Validation, trained: Sequence[Prediction], exported: Estimate) -> list[str]:
-    """Return what limits the meaning of the scores, given the score of the model that is `exported`."""
+    """Return warnings about a job's validation scores, such as too few rows or no gain over the most common class.
+
+    `trained` holds the trained model's predictions, and `exported` is the score of the model that the user gets.
+    """
     caveats = [validation.caveat] if validation.caveat else []
     if len(trained) < _FEW_ROWS:
         caveats.append("so few held-out rows say little about the trained model; add rows, or pass --test")

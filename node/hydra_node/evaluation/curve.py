@@ -112,7 +112,11 @@ class ValidationCurve:
         return {name: value for name, value in figures.items() if value is not None} | {"samples": self.samples}
 
     def score_at(self, point: CurvePoint) -> tuple[Metric, Estimate] | None:
-        """Return the figure by which a point is judged, with its metric. None if the model's output is not finite."""
+        """Return the main metric of one checkpoint on the validation split, and its value with a 95% interval.
+
+        The metric is the accuracy of a classifier, the root mean squared error of a regression, and otherwise the loss.
+        The result is None if the checkpoint's loss is not finite.
+        """
         figures = {Metric.ACCURACY: point.accuracy, Metric.RMSE: point.rmse, Metric.LOSS: point.loss}
         for metric, value in figures.items():
             if value is not None and point.loss is not None:

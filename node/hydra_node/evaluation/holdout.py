@@ -134,7 +134,10 @@ class HoldoutRows:
         return [groups.by_column(each, [rows[place][each.name] for place in self.places]) for each in columns.values()]
 
     def count_in(self, training: sharded.DatasetReader, held_out: Collection[int] = ()) -> int:
-        """Return how many rows have an input that also occurs in the `training` data, outside its `held_out` rows."""
+        """Count the test rows whose input a model has already seen in its `training` dataset.
+
+        `held_out` lists the indices of the dataset's rows that the model was not trained on, and which do not count.
+        """
         inputs = _inputs(training.columns)
         seen = (row for index, row in enumerate(training) if index not in held_out)
         shared = {key for row in seen if (key := row_key(inputs, row)) in self.keys}

@@ -244,7 +244,11 @@ def to_module(network: ExportedNetwork) -> nn.Module:
 
 
 def features_of(recipe: NetworkRecipe, rows: Sequence[Row]) -> NDArray[np.float32]:
-    """Return a network's input (rows, ...) for `rows`, whose values have the types of the recipe's columns."""
+    """Encode dataset rows as the normalized float32 input of the `mlp` or `cnn` that `recipe` describes.
+
+    The result has the shape `(len(rows), *feature_shape(recipe.columns))`. A missing number in a column that had no
+    gaps during training is replaced by the column's mean.
+    """
     inputs = with_role(recipe.columns, "input")
     means = {column.name: column.mean for column in inputs if lacks_gaps(column)}
     filled = [row | {name: mean for name, mean in means.items() if row[name] is None} for row in rows]

@@ -129,7 +129,10 @@ class Candidates:
         return [self.contender(other, self.baseline_folder), chosen]
 
     def contender(self, name: str, folder: Path) -> "Contender":
-        """Return one of this job's folders for a comparison on a test set, with what its model has learned from."""
+        """Describe the exported model in `folder` for scoring on a test set, under the display name `name`.
+
+        The result names the dataset rows that the model has learned from, so that test rows among them are reported.
+        """
         from hydra_node.evaluation.comparison import Contender  # imports torch
 
         trained = self.trained

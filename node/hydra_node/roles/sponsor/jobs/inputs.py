@@ -102,7 +102,7 @@ def locate_holdout(session: Session, test: names.Source, group_by: Sequence[str]
 
 
 def group_columns(group_by: Sequence[str]) -> tuple[str, ...]:
-    """Return the names of the columns to group by. A single text is one name, although it is a sequence too."""
+    """Return the `group_by` option as a tuple of column names, treating a bare string as one name."""
     return (group_by,) if isinstance(group_by, str) else tuple(group_by)
 
 

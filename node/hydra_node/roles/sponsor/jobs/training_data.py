@@ -117,7 +117,7 @@ def warn_of_sensitive_columns(
 
 
 def _reject_free_model(model: str | Path) -> None:
-    """Raise InvalidOptionError if `model` names the export of a free model that has no weights to train."""
+    """Raise InvalidOptionError if `--model` names an exported scikit-learn baseline, which no job can train further."""
     folder = Path(model).expanduser()
     is_free_model = (folder / FREE_MODEL_FILE).is_file() and not (folder / WEIGHTS_FILE).is_file()
     if is_free_model and str(model) not in MODEL_KEYWORDS:
