@@ -66,6 +66,7 @@ class Candidate(NamedTuple):
         features: A dense or sparse matrix of shape (N, features).
         labels: The labels of the rows.
         fit: Fits the model to some of the features and their labels.
+        on_training_rows: The model for the first fold, if it has already been fitted without the job's held-out rows.
     """
 
     method: FreeMethod
@@ -73,6 +74,7 @@ class Candidate(NamedTuple):
     features: Any
     labels: Labels
     fit: Callable[[Any, Labels], FreeModel]
+    on_training_rows: FreeModel | None = None
 
 
 class FittedBaseline(NamedTuple):
@@ -188,7 +190,8 @@ def _cross_validate(candidate: Candidate, folds: Sequence[Indices], label: Colum
     predictions = {}
     for fold in folds:
         is_scored = np.isin(candidate.rows, fold)
-        model = candidate.fit(candidate.features[~is_scored], candidate.labels[~is_scored])
+        model = candidate.on_training_rows if fold is folds[0] else None
+        model = model or candidate.fit(candidate.features[~is_scored], candidate.labels[~is_scored])
         answers: Sequence[str | float] = model.predict(candidate.features[is_scored])
         for row, answer, truth in zip(candidate.rows[is_scored], answers, candidate.labels[is_scored], strict=True):
             predictions[int(row)] = predict_label(answer, label_of(label, truth))
@@ -242,12 +245,16 @@ def embedding_candidate(embeddings: FrozenEmbeddings, labels: Labels, label: Col
     """Return a logistic regression on the `embeddings` of some rows, which have these `labels`."""
     from hydra_node.models.huggingface.linear_probe import fit_logistic
 
-    def fit(features: Any, labels: Labels) -> FreeModel:
-        layer = fit_logistic(features, labels, np.ones(len(labels)), len(label.names), embeddings.inverse_penalty)
-        arrays = {"weight": layer.weight.astype(np.float32), "bias": layer.bias.astype(np.float32)}
+    def as_model(weight: NDArray[Any], bias: NDArray[Any]) -> FreeModel:
+        arrays = {"weight": weight.astype(np.float32), "bias": bias.astype(np.float32)}
         return FreeModel(FreeMethod.EMBEDDINGS, arrays, list(label.names))
 
-    return Candidate(FreeMethod.EMBEDDINGS, embeddings.rows, embeddings.values, labels, fit)
+    def fit(features: Any, labels: Labels) -> FreeModel:
+        layer = fit_logistic(features, labels, np.ones(len(labels)), len(label.names), embeddings.inverse_penalty)
+        return as_model(*layer)
+
+    probe = as_model(*embeddings.probe) if embeddings.probe else None
+    return Candidate(FreeMethod.EMBEDDINGS, embeddings.rows, embeddings.values, labels, fit, probe)
 
 
 def _table_candidates(data: sharded.DatasetReader, rows: Indices, recipe: NetworkRecipe) -> Iterator[Candidate]:

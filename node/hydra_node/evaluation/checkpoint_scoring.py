@@ -15,18 +15,18 @@ from hydra_node.compute.engine.evaluate import checkpoint_buffers, score_samples
 from hydra_node.compute.engine.model import FlatModel, Score
 from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.evaluation.curve import MAX_SAMPLES, Criterion, CurvePoint, ValidationCurve
+from hydra_node.evaluation.curve import Criterion, CurvePoint, ValidationCurve, scored_samples
 from hydra_node.evaluation.metrics import Metric, Prediction
 from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe
+from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
 from hydra_node.models.saving import read_recipe
 
 
 @dataclass(frozen=True)
 class CheckpointScorer:
-    """A job's `model` with its validation `samples`. All methods block."""
+    """A job's `model` with the validation `samples` of its curve. All methods block."""
 
     model: FlatModel
     samples: SampleSource
@@ -38,7 +38,10 @@ class CheckpointScorer:
         """Open the validation split of a model's job, with what its plan has prepared. Raises StorageError."""
         program = model.program
         _, held_out = open_samples(ipfs, program).split(program.spec)
-        return cls(model, held_out.head(MAX_SAMPLES), read_recipe(program), validation or Validation())
+        recipe = read_recipe(program)
+        writes_text = isinstance(recipe, TransformersRecipe) and recipe.task.generates
+        count = scored_samples(program.spec, writes_text=writes_text)
+        return cls(model, held_out.head(count), recipe, validation or Validation())
 
     def extend(self, curve: ValidationCurve, parameters: Vector, step: int) -> ValidationCurve:
         """Load the `parameters` after `step` all-reduce steps into the model, and add their point to a curve."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Self
 
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import EngineSpec, TrainingSpec
 from hydra_node.evaluation.metrics import Estimate, Metric
 from hydra_node.evaluation.results import Baseline
 
@@ -16,7 +16,12 @@ MAX_SAMPLES = 10_000
 """The most validation samples that are run."""
 PATIENCE = 3
 """After how many checkpoints without an improvement early stopping ends a run."""
-_TRAINED_PER_MEASURED = 2  # samples. Measuring needs no backward pass, so it then takes about a sixth of the training
+MIN_SCORED_LABELS, MIN_SCORED_TEXTS = 200, 24
+"""The fewest validation samples that a checkpoint is scored on, if there are so many. A text has many targets."""
+CURVE_SHARE = 0.06
+"""The share of a run's computation that its curve may take, unless that would leave fewer samples."""
+_SCORING_COST = 1 / 3  # of training on the same sample
+_TRAINED_PER_MEASURED = 2  # samples, at least, in a run that cannot stop early
 
 Metrics = dict[str, dict[str, float]]
 """The fields of a `CurvePoint` and the number of validation `samples`, `before` and `after` training."""
@@ -134,6 +139,16 @@ class ValidationCurve:
 
 def _loss(point: CurvePoint) -> float:
     return math.inf if point.loss is None else point.loss
+
+
+def scored_samples(spec: EngineSpec, *, writes_text: bool) -> int:
+    """Return the most validation samples on which each checkpoint of a run is scored.
+
+    All checkpoints get the same samples, so a few suffice to rank them. The export is assessed on all held-out rows.
+    """
+    affordable = CURVE_SHARE * spec.steps * spec.global_batch / (_SCORING_COST * (1 + MAX_INTERVALS))
+    fewest = MIN_SCORED_TEXTS if writes_text else MIN_SCORED_LABELS
+    return min(max(fewest, int(affordable)), MAX_SAMPLES)
 
 
 def checkpoint_spacing(spec: TrainingSpec, validation_samples: int, *, stops_early: bool) -> int:

@@ -1,6 +1,7 @@
 """Run an exported model on rows, which are preprocessed by the same code that prepared the model's training."""
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -24,6 +25,7 @@ from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
 
 _BATCH_ROWS = 64
+_BATCH_VALUES = 512  # the tokens that a classifier reads at once. A photo exceeds this, and runs alone
 _TYPES = {"int32": torch.int64, "float32": torch.float32}
 _OPENING_TOKENS = 16  # of a plain text, which serve as the prompt of an example
 _GENERATED_TOKENS = 40
@@ -133,7 +135,7 @@ def _run_transformers(
         runner = _Runner(preprocessor, preprocessor.prepare())
         if recipe.task.generates:
             return [runner.score_text(row, generates=index < generations) for index, row in enumerate(rows)]
-        return [runner.classify(row, labels[0], free_model) for row in rows]
+        return runner.classify(rows, labels[0], free_model)
 
 
 def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iterable[Row]) -> Iterator[Prediction]:
@@ -152,27 +154,45 @@ def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iter
 
 @dataclass(frozen=True)
 class _Runner:
-    """Runs a transformers model on one sample at a time, so that a result depends on no other row."""
+    """Runs a transformers model without padding, so that a result depends on no other row."""
 
     preprocessor: Any
     feeds: Sequence[Feed]
 
-    def classify(self, row: Row, label: Column, free_model: FreeModel | None) -> Prediction:
-        """Predict a row's class with the model's own output layer, or with a `free_model` on its embedding."""
+    def classify(self, rows: Iterable[Row], label: Column, free_model: FreeModel | None) -> list[Prediction]:
+        """Predict each row's class with the model's own output layer, or with a `free_model` on its embedding.
+
+        Samples of equal length run together, since a single short text takes mostly the time to read the weights.
+        """
+        truths = []
+        answers: dict[int, str | float] = {}
+        waiting = defaultdict[int, dict[int, dict[str, Tensor]]](dict)  # samples by their size, and then by their row
+        for index, row in enumerate(rows):
+            truths.append(label_of(label, row[label.name]))
+            # The row's own class may be one that the model lacks.
+            if sample := next(self._batches(row | {label.name: 0}), None):
+                size = sample["input"].numel()
+                waiting[size][index] = sample
+                if size * len(waiting[size]) >= _BATCH_VALUES:
+                    answers |= self._answer(waiting.pop(size), free_model)
+        for samples in waiting.values():
+            answers |= self._answer(samples, free_model)
+        return [predict_label(answers[row], truth) if row in answers else UNSCORED for row, truth in enumerate(truths)]
+
+    def _answer(self, samples: dict[int, dict[str, Tensor]], free_model: FreeModel | None) -> dict[int, str | float]:
+        """Return the predicted class for each of some samples of equal shape, under the same keys."""
         from hydra_node.models.huggingface.base_model import backbone_of
         from hydra_node.models.huggingface.warm_start import average_positions
 
         model = self.preprocessor.model
-        batch = next(self._batches(row | {label.name: 0}), None)  # its own class may be one that the model lacks
-        if batch is None:
-            return UNSCORED
+        batch = {feed.name: torch.cat([each[feed.name] for each in samples.values()]) for feed in self.feeds}
         hidden: list[Tensor] = []
         with backbone_of(model).register_forward_hook(lambda _, inputs, output: hidden.append(output[0])):
             logits = self.preprocessor.logits(model, batch)
-        answer = model.config.id2label[int(logits.argmax())]
+        answers: Sequence[str | float] = [model.config.id2label[each] for each in logits.argmax(dim=1).tolist()]
         if free_model:
-            [answer] = free_model.predict(average_positions(hidden[0], None).float().numpy())
-        return predict_label(answer, label_of(label, row[label.name]))
+            answers = free_model.predict(average_positions(hidden[0], None).float().numpy())
+        return dict(zip(samples, answers, strict=True))
 
     def score_text(self, row: Row, *, generates: bool) -> Prediction:
         """Count the bits that a language model needs for a row's response or text, and the bytes of that."""

@@ -40,11 +40,14 @@ class FrozenEmbeddings(NamedTuple):
         rows: The indices of the rows in the sponsor's dataset, of shape (N,).
         values: The embeddings, of shape (N, width).
         inverse_penalty: The `C` of the logistic regression that cross-validation on the training rows has preferred.
+        probe: The weight (classes, width) and the bias (classes,) of that regression, if it was fitted on all training
+            rows among `rows` with equal weights, and numbers its classes as the dataset does.
     """
 
     rows: Indices
     values: NDArray[np.floating]
     inverse_penalty: float
+    probe: tuple[NDArray[np.floating], NDArray[np.floating]] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -139,7 +139,7 @@ class Host:
 
             # Serve the store to this machine's threads and processes.
             rpc = await stack.enter_async_context(KuboRpcServer(store, fetch, fetch_leaves))
-            ipfs = stack.enter_context(IpfsClient(rpc.api))
+            ipfs = stack.enter_context(IpfsClient(rpc.api, store=store))
 
             # The directory's own node also announces, repairs and cleans the store.
             if not guest:

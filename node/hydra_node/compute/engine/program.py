@@ -8,8 +8,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
+from weakref import WeakValueDictionary
 
 import numpy as np
+from blake3 import blake3
 from msgspec import ValidationError
 
 from hydra_node.compute.data.feeds import Feed, collate
@@ -40,6 +42,10 @@ MAX_OPERATIONS = 1 << 45  # of one micro-batch: some minutes on one core
 SHARD_BYTES = 128 << 20  # reading a file of weights briefly takes twice its size
 SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"
+
+_graphs_in_use = WeakValueDictionary[bytes, Graph]()
+"""The checked graphs to which this process still refers, by the digest of their file. Checking a model's graphs and
+planning them for the executor takes seconds, and a plan lasts as long as its graph."""
 
 
 class SizedFile(Protocol):
@@ -129,6 +135,8 @@ class Program(ProgramLayout):
 
 def load_program(spec: EngineSpec, files: Iterable[ProgramFile]) -> Program:
     """Read a program's manifest and graphs and check them against the spec, without allocating any tensor.
+
+    A graph that another program of this process already holds is shared with it, and is not parsed or planned again.
 
     Args:
         spec: The job's spec.
@@ -281,8 +289,9 @@ def _read_graphs(manifest: ProgramManifest, files: Mapping[str, ProgramFile]) ->
 
 
 def _parse_graph(name: str, document: bytes) -> Graph:
+    digest = blake3(document).digest()
     try:
-        graph = Graph.from_bytes(document)
+        graph = _graphs_in_use[digest] = _graphs_in_use.get(digest) or Graph.from_bytes(document)
     except InvalidGraphError as error:
         raise HydraError(f"the program's {name} is invalid: {error}") from error
     if graph.operations > MAX_OPERATIONS:

@@ -8,7 +8,7 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, Self
@@ -20,6 +20,7 @@ from ipfshttpclient import exceptions as ipfs_errors
 from ipfshttpclient.http_common import multiaddr_to_url_data
 from ipfshttpclient.multipart import stream_files
 
+from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.errors import (
     INVALID_CONTENT,
@@ -89,13 +90,18 @@ class IpfsClient:
         timeout: Seconds allowed without progress, so a transfer of any size completes while data keeps arriving.
             Fetched blocks stay in the store, so repeating a call resumes it. A method's `timeout` overrides it.
         offline: Forbid a Kubo daemon to search its network for missing blocks.
+        store: The embedded node's store, if the node runs in this process. Single blocks are then read from the store
+            directly. A sandbox reads a model block by block, and a request takes far longer than the read.
 
     Raises:
         StorageUnavailableError: From any request, if the local node is unreachable or too slow.
         ContentNotFoundError: From any request, if the local node works but no peer provided the content.
     """
 
-    def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT, offline: bool = False) -> None:
+    def __init__(
+        self, api: str, *, timeout: float = DEFAULT_TIMEOUT, offline: bool = False, store: BlockStore | None = None
+    ) -> None:
+        self._store = store
         self.api = _multiaddr(api)  # without the password, so that errors can show it
         self._given = api
         self._offline = offline
@@ -276,6 +282,9 @@ class IpfsClient:
 
     def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
         """Return a verified block. Raises CorruptBlockError."""
+        if self._store is not None:
+            with suppress(StorageError, OSError):  # the node then fetches the block, or reports the failure
+                return self._store.get(cid)
         deadline = time.monotonic() + self._seconds(timeout)
         options = self._options(timeout)
         received = bytearray()

@@ -1,6 +1,7 @@
 """Linear classifiers on the features of a frozen model, fitted with scikit-learn."""
 
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import numpy as np
@@ -64,7 +65,12 @@ def fit_probe(features: Floats, labels: Indices, draws: Indices, classes: int) -
         losses = -log_softmax(layer.logits(features[fold]), axis=1)[np.arange(len(fold)), labels[fold]]
         return float(np.average(losses, weights=weights[fold]))
 
-    losses = {each: float(np.mean([held_out_loss(fold, each) for fold in folds])) for each in INVERSE_PENALTIES}
+    def mean_loss(inverse_penalty: float) -> float:
+        return float(np.mean([held_out_loss(fold, inverse_penalty) for fold in folds]))
+
+    # All threads share the filters of warnings, so one fit that ends would undo the filter of the others.
+    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning), ThreadPoolExecutor() as threads:
+        losses = dict(zip(INVERSE_PENALTIES, threads.map(mean_loss, INVERSE_PENALTIES), strict=True))
     best = min(losses, key=losses.__getitem__)
     return LinearProbe(fit_logistic(features, labels, weights, classes, best), losses[best], best)
 

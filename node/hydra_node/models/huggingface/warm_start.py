@@ -114,7 +114,9 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, in
     if len(validation_rows):
         embeddings.append(_run_frozen(model, drafted, samples, validation_rows, note).embeddings)
     rows = np.concatenate([training_rows, validation_rows])
-    return FrozenEmbeddings(rows, np.concatenate(embeddings), baseline.inverse_penalty)
+    # The free model ignores a balance, and an inherited output layer may number the classes differently.
+    probe = None if inherited or draws.min() < draws.max() else baseline.layer
+    return FrozenEmbeddings(rows, np.concatenate(embeddings), baseline.inverse_penalty, probe)
 
 
 def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices, note: Note) -> FrozenOutputs:

@@ -5,6 +5,7 @@ import json
 import signal
 import subprocess
 import sys
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from torch.nn import functional
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, events
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
+from hydra_node.compute.exact.graph import Graph
 from hydra_node.p2p.host import Host
 from hydra_node.runner import local_training
 from hydra_node.session.node import WalletNode
@@ -60,6 +62,20 @@ def test_a_local_run_exports_and_evaluates_a_model_and_keeps_nothing(newcomer, t
     assert "own machine" in card and "south" in card and "hydra-node job" not in card and "None" not in card
     assert [each.steps for each in seen if isinstance(each, events.Progress)][-1] == 40
     assert not [each for each in newcomer.config.home.rglob("*") if each.is_file()]
+
+
+def test_a_local_run_parses_no_graph_twice(newcomer, table, tmp_path, monkeypatch):
+    parsed = Counter()
+    parse = Graph.from_bytes
+
+    def count(document: bytes) -> Graph:
+        parsed[document] += 1
+        return parse(document)
+
+    monkeypatch.setattr(Graph, "from_bytes", count)
+    # No other test has micro-batches of this size, and so none has left these graphs in memory.
+    newcomer.train_locally(replace(table, training=TrainingOptions(steps=10, micro_batch=7)), tmp_path / "out")
+    assert set(parsed.values()) == {1}
 
 
 def test_a_model_classifies_the_kinds_of_data_on_which_it_can_train(newcomer, table, tmp_path):

@@ -9,9 +9,12 @@ from hydra_node import JobRequest
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import images, sharded
 from hydra_node.datasets.columns import Column
+from hydra_node.evaluation.baseline import fit_baseline
+from hydra_node.evaluation.predictions import predict
 from hydra_node.models.compiler import draft_model
-from hydra_node.models.huggingface import base_model, warm_start
+from hydra_node.models.huggingface import base_model, linear_probe, warm_start
 from hydra_node.models.options import TrainingOptions
+from hydra_node.models.saving import read_recipe
 from hydra_node.models.saving import save_model as export
 from hydra_node.roles.sponsor.jobs import summary
 from tests.support.training.pretrained import save_model
@@ -81,6 +84,35 @@ def test_the_fit_never_sees_a_held_out_label(ipfs, tmp_path) -> None:
     second = draft(ipfs, model, texts(ipfs, flipped=rows))
     assert base_model.output_layer(first.module).weight.equal(base_model.output_layer(second.module).weight)
     assert rows and second.split.validation.tolist() == rows
+
+
+def test_the_baseline_does_not_repeat_the_fit_of_the_start(ipfs, tmp_path, monkeypatch) -> None:
+    data = photos(ipfs)
+    drafted = draft(ipfs, save_model("vit", tmp_path), data)
+    fit = linear_probe.fit_logistic
+    repeated = []
+
+    def watch(features, *rest):
+        training = drafted.embeddings.values[np.isin(drafted.embeddings.rows, drafted.split.training)]
+        repeated.append({row.tobytes() for row in features} == {row.tobytes() for row in training})
+        return fit(features, *rest)
+
+    monkeypatch.setattr(linear_probe, "fit_logistic", watch)
+    fitted = fit_baseline(sharded.open_dataset(ipfs, data), drafted, drafted.recipe)
+    assert repeated and not any(repeated) and fitted.summary.held_out.value > 0.9
+
+
+def test_rows_that_run_together_get_the_answers_that_they_get_alone(ipfs, tmp_path) -> None:
+    data = texts(ipfs)
+    planned = plan_request(ipfs, model=str(save_model("bert", tmp_path / "base")), data=str(data))
+    program = open_program(ipfs, planned.spec)
+    (folder := tmp_path / "out").mkdir()
+    export(program, program.read_parameters(), folder, is_own=True)
+    rows = [{"text": "", "label": 0}, *sharded.open_dataset(ipfs, data)]
+    together = predict(folder, read_recipe(program), rows)
+    assert {each.answer for each in together[1:]} == set(LABEL.names)
+    for index in (0, 1, 2, 61, ROWS):
+        assert [together[index]] == predict(folder, read_recipe(program), [rows[index]])
 
 
 def test_a_head_that_knows_the_classes_is_kept(ipfs, tmp_path) -> None:

@@ -4,6 +4,7 @@ import functools
 import itertools
 import json
 import tracemalloc
+import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from types import SimpleNamespace
@@ -214,6 +215,15 @@ def reload(changes: Mapping[str, bytes | None], **fields: Any) -> Program:
     program = with_spec(text_program(), **fields)
     contents = {name: file.read_bytes() for name, file in program.files.items()} | dict(changes)
     return load_program(program.spec, [MemoryFile(name, data) for name, data in contents.items() if data is not None])
+
+
+def test_programs_share_a_graph_only_for_as_long_as_one_of_them_exists() -> None:
+    unique = {"gradient-8.json": text_program().files["gradient-8.json"].read_bytes() + b" " * 7}
+    program = reload(unique)
+    graph = weakref.ref(program.graphs[8].gradient)
+    assert reload(unique).graphs[8].gradient is graph()
+    del program
+    assert graph() is None
 
 
 @pytest.mark.parametrize("name", ["program.json", "gradient-8.json", "evaluation-4.json"])

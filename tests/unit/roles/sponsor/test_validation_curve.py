@@ -14,6 +14,7 @@ from hydra_node.evaluation.curve import (
     CurvePoint,
     ValidationCurve,
     checkpoint_spacing,
+    scored_samples,
     steps_to_drop,
 )
 from hydra_node.evaluation.validation_text import describe_results
@@ -88,6 +89,16 @@ def test_measuring_takes_a_small_part_of_a_short_run():
     assert checkpoint_spacing(spec, 100, stops_early=False) == 10
     assert checkpoint_spacing(spec, 2000, stops_early=False) == 100
     assert checkpoint_spacing(spec, 2000, stops_early=True) == 10
+
+
+@pytest.mark.parametrize(("trained", "writes_text"), [(1700, True), (30_000, False)])
+def test_eleven_points_cost_little_of_the_training(trained: int, writes_text: bool):
+    scored = scored_samples(digits_spec(steps=100, global_batch=trained // 100), writes_text=writes_text)
+    assert 0.05 < 11 * scored / 3 / trained <= 0.06
+
+
+def test_a_small_classifier_keeps_enough_rows_to_choose_a_checkpoint():
+    assert scored_samples(digits_spec(steps=50, global_batch=32), writes_text=False) == 200
 
 
 def test_kept_checkpoints_stay_spread():

@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, cast
@@ -14,6 +19,7 @@ import msgspec
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import FlatModel, first_gradient
+from hydra_node.compute.engine.program import Graphs
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, TrainingSpec
@@ -22,7 +28,7 @@ from hydra_node.evaluation.results import Validation
 from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe
+from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe, TransformersRecipe
 from hydra_node.roles.sponsor.jobs import evaluating, training_data
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.links import LinkKind, Links
@@ -59,6 +65,7 @@ class JobPlan(NamedTuple):
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
         sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
+        graphs: The program's graphs. While a plan holds them, opening the program parses and plans nothing again.
     """
 
     spec: TrainingSpec
@@ -77,10 +84,11 @@ class JobPlan(NamedTuple):
     working_bytes: int
     has_rounded_weights: bool
     sample: str
+    graphs: Mapping[int, Graphs]
 
 
 @collecting_rarely()
-def plan(
+def plan(  # noqa: PLR0915  # the steps read best in one place
     request: JobRequest,
     inputs: JobInputs,
     ipfs: IpfsClient,
@@ -154,11 +162,13 @@ def plan(
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
         report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
-        program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
-        program_cid = ipfs.add(folder)
+        with _preparing_validation(ipfs, request, draft) as finish_validation:
+            program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
+            program_cid = ipfs.add(folder)
+            report(Busy("waiting for the free baseline"))
+            prepared = finish_validation()
         sample = draft.sample
-        prepared = _prepare_validation(ipfs, request, draft, report)
-        del draft  # its weights are about to be loaded again, as a trainer would load them
+        del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
         # 3. Run the program as a trainer would, for its first gradient and its speed.
@@ -206,10 +216,25 @@ def plan(
             working_bytes=profiler.working_bytes(model.program),
             has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
             sample=sample,
+            graphs=program.graphs,
         )
 
 
-def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft, report: Listener) -> Validation:
+@contextmanager
+def _preparing_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> Iterator[Callable[[], Validation]]:
+    """Yield a function that returns a job's `Validation`. For a pretrained model, another thread starts on it now.
+
+    The baseline of a built-in network has to wait, because it runs the module that is being traced.
+    """
+    from sklearn.exceptions import ConvergenceWarning
+
+    prepare = partial(_prepare_validation, ipfs, request, draft)
+    # All threads share the filters of warnings, so a library in this thread could undo those of the other one.
+    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning), ThreadPoolExecutor(1) as thread:
+        yield thread.submit(prepare).result if isinstance(draft.recipe, TransformersRecipe) else prepare
+
+
+def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> Validation:
     """Choose the rows on which the trained model will be assessed, and fit the baseline that it has to beat there."""
     from hydra_node.evaluation.baseline import fit_baseline  # imports scikit-learn
     from hydra_node.evaluation.statistics import design_effect
@@ -228,7 +253,6 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft, rep
     )
     if isinstance(draft.recipe, ModuleRecipe):
         return validation
-    report(Busy("waiting for the free baseline"))
     data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
     fitted = fit_baseline(data, draft, draft.recipe)
     if fitted is None:

@@ -1,6 +1,7 @@
 """Add the checkpoints that this machine has kept of a paid job to the job's validation curve."""
 
 import logging
+from collections.abc import Callable
 
 import joblib
 
@@ -23,14 +24,23 @@ _SMALL_MODEL_BYTES = 1 << 20  # with torch loaded, looking for its garbage would
 _log = logging.getLogger(__name__)
 
 
+def load_scorer(ipfs: IpfsClient, spec: TrainingSpec, validation: Validation | None) -> CheckpointScorer:
+    """Load a job's model and open its validation samples. Blocking. Arguments and errors: see `complete_curve`."""
+    threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
+    model = profiler.build_model_within_memory(open_program(ipfs, spec), vectors=STATE_VECTORS + 1, threads=threads)
+    return CheckpointScorer.of(ipfs, model, validation)
+
+
 async def complete_curve(
     ipfs: IpfsClient,
     spec: TrainingSpec,
     folder: RunFolder,
     validation: Validation | None,
     published: tuple[int, Cid] | None = None,
+    *,
+    kept_scorer: Callable[[], CheckpointScorer] | None = None,
 ) -> None:
-    """Measure what a paid job's curve lacks, and save it point by point. The model is loaded only for that long.
+    """Measure what a paid job's curve lacks, and save it point by point.
 
     Args:
         ipfs: Provides the job's program and samples.
@@ -38,6 +48,7 @@ async def complete_curve(
         folder: Holds its checkpoints and its curve.
         validation: What its plan has prepared, if this machine has planned it.
         published: The all-reduce steps and the CID of the model that a final round has named, if there is one.
+        kept_scorer: Returns a scorer that the caller keeps loaded. By default, the model is loaded for this call only.
 
     Raises:
         StorageError: No peer provides the weights or the dataset.
@@ -48,10 +59,8 @@ async def complete_curve(
         return published is not None and not folder.curve().point_of(str(published[1]))
 
     def measure() -> None:
-        program = open_program(ipfs, spec)
-        threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
-        model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
-        scorer = CheckpointScorer.of(ipfs, model, validation)
+        scorer = kept_scorer() if kept_scorer else load_scorer(ipfs, spec, validation)
+        program = scorer.model.program
         while steps := folder.unmeasured(spec):
             step = steps[0]
             try:
@@ -71,5 +80,5 @@ async def complete_curve(
     async with folder.turn(Chore.MEASURING):
         if folder.unmeasured(spec) or lacks_published():
             await run_stoppable(measure)
-            if spec.frozen_bytes + 4 * spec.parameters > _SMALL_MODEL_BYTES:
+            if not kept_scorer and spec.frozen_bytes + 4 * spec.parameters > _SMALL_MODEL_BYTES:
                 release_freed_memory()

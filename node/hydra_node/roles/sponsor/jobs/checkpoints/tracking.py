@@ -17,6 +17,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
+from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.curve import ValidationCurve, checkpoint_spacing
 from hydra_node.evaluation.results import Validation
 from hydra_node.events import Listener, Notice
@@ -27,12 +28,13 @@ from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.pace import segment_steps
 from hydra_node.roles.sponsor.jobs.checkpoints.fetching import CheckpointFetcher
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
-from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve
+from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve, load_scorer
 from hydra_node.roles.sponsor.jobs.records import load_own_job
 
 POLL_SECONDS = 0.4
 MAX_RETRY_SECONDS = 60.0
 NEGLIGIBLE_SECONDS = 20  # of training, which are not worth a notice of minutes or of a day
+KEPT_MODEL_BYTES = 300 * 10**6  # of weights. A larger model is loaded for each checkpoint, which leaves its memory free
 QUIET_FAILURES = 3  # in a row: a validator may just have replaced the state that was asked for
 
 _log = logging.getLogger(__name__)
@@ -142,8 +144,14 @@ class CurveTracker:
             if not await self._fetcher.fetch_next(head, spacing, is_over=is_over):
                 raise HydraError("no validator has delivered it", remedy="check this machine's connection")
 
+    @cached_property
+    def _scorer(self) -> CheckpointScorer:
+        return load_scorer(self.host.ipfs, self.spec, self.own)
+
     async def _measure(self) -> None:
-        await complete_curve(self.host.ipfs, self.spec, self.folder, self.own)
+        is_small = self.spec.frozen_bytes + 4 * self.spec.parameters <= KEPT_MODEL_BYTES
+        kept_scorer = (lambda: self._scorer) if is_small else None
+        await complete_curve(self.host.ipfs, self.spec, self.folder, self.own, kept_scorer=kept_scorer)
 
     async def _stop_if_due(self) -> None:
         history = self.client.history
