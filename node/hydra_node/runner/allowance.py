@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.model import spare_memory
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES
@@ -68,7 +69,7 @@ class Allowance:
         """The bytes that the model may take, in addition to those for reading."""
         counted = self.spec.frozen_bytes + profiler.vector_bytes(self.spec.parameters, 0) + self.summary.working_bytes
         copies = 1 if self.worker.device == CPU else 2  # a device's memory may be the machine's
-        return MEMORY_TOLERANCE * copies * counted
+        return MEMORY_TOLERANCE * copies * counted + spare_memory(self.worker.threads)
 
     def seconds(self, buckets: Sequence[int]) -> float:
         """Return the CPU seconds for a gradient whose micro-batches have these buckets, including the reserve."""

@@ -25,7 +25,7 @@ from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
-from hydra_node.compute.engine.model import Gradient, Model
+from hydra_node.compute.engine.model import Gradient, Model, spare_memory
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU, cancellation_check
 from hydra_node.compute.inputs import input_bytes
@@ -241,14 +241,15 @@ class JobSandbox:
 
         # A child that was killed because the owner needs the memory ends here, and is not held against the job.
         memory_limit = worker.memory_limit and worker.memory_limit - self._running_child().memory()
-        profiler.check_memory(job.spec, memory_limit, job.vectors, summary.working_bytes)
+        free_bytes = profiler.check_memory(job.spec, memory_limit, job.vectors, summary.working_bytes)
         job.vectors = 0
 
         allowance = Allowance(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)
         limits = _limits(job, allowance)
         if worker.device != CPU:
             limits = limits._replace(seconds=limits.seconds + COMPILE_SECONDS)
-        self._ask(partial(sandboxed.load_weights, worker.device, worker.threads, worker.cpu_limit), limits)
+        spare_bytes = spare_memory(worker.threads, free_bytes)
+        self._ask(partial(sandboxed.load_weights, worker.device, worker.threads, worker.cpu_limit, spare_bytes), limits)
         return allowance
 
     def _confine_for(self, device: str) -> None:

@@ -49,6 +49,7 @@ class _Kept:
     program: Program
     samples: SampleSource
     executor: Executor
+    spare_bytes: int
     threads: int
     cpu_limit: float
 
@@ -72,12 +73,13 @@ def open_job(spec: TrainingSpec) -> JobSummary:
     return JobSummary(program.manifest, operations, profiler.working_bytes(program), len(_kept.samples))
 
 
-def load_weights(device: str, threads: int, cpu_limit: float) -> None:
-    """Load the frozen weights, and set how gradients are computed. See `WorkerOptions`."""
+def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int) -> None:
+    """Load the frozen weights, and set how gradients are computed. See `WorkerOptions` and `FlatModel`."""
     with using_the_disk():
         _kept.executor = load_executor(_kept.program, device, threads)
     _kept.threads = threads
     _kept.cpu_limit = cpu_limit
+    _kept.spare_bytes = spare_bytes
 
 
 def opened_program() -> Program:
@@ -121,7 +123,7 @@ def _throttled_model(parameters: Vector) -> FlatModel:
             time.sleep(seconds)
 
     cancellation_check.set(pause)
-    return FlatModel(_kept.program, parameters, _kept.executor, _kept.threads)
+    return FlatModel(_kept.program, parameters, _kept.executor, _kept.threads, _kept.spare_bytes)
 
 
 @contextlib.contextmanager

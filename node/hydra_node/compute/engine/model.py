@@ -1,5 +1,6 @@
 """Exact gradients of a job's program, on a flat float32 parameter vector."""
 
+import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
@@ -17,6 +18,11 @@ from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.optim.optimizers import Vector, canonicalize
 from hydra_node.errors import HydraError
+
+MAX_THREAD_BYTES = 256 << 20
+"""The most memory that each further thread may add. A larger micro-batch has enough work in each instruction to share."""
+MIN_THREAD_OPERATIONS = 1 << 26
+"""A smaller micro-batch takes less time than the Python code around it, which only one thread can run at a time."""
 
 
 class GradientMismatchError(HydraError):
@@ -97,37 +103,59 @@ class Model(ABC):
 
 
 class FlatModel(Model):
-    """Runs a program in this process. Create it with `of`."""
+    """Runs a program in this process. Create it with `of`.
+
+    Attributes:
+        spare_bytes: The further memory that it may take to give each thread whole micro-batches. With too little, the
+            threads share one micro-batch at a time, which is slower and gives the same bits.
+    """
 
     program: Program
 
-    def __init__(self, program: Program, parameters: Vector, executor: execution.Executor, threads: int) -> None:
+    def __init__(
+        self, program: Program, parameters: Vector, executor: execution.Executor, threads: int, spare_bytes: int = 0
+    ) -> None:
         super().__init__(program, parameters, threads)
+        self.spare_bytes = spare_bytes
         self._executor = executor
         self._state = program.unflatten(parameters, "state/")
 
     @classmethod
-    def of(cls, program: Program, device: str = "cpu", threads: int = 1) -> Self:
+    def of(cls, program: Program, device: str = "cpu", threads: int = 1, free_bytes: float = math.inf) -> Self:
         """Read a program's initial weights and prepare to run it.
 
         Args:
             program: The job's program.
             device: "cpu", "auto" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
             threads: The CPU threads to use.
+            free_bytes: The memory that is left once the program is loaded. See `spare_memory`.
 
         Raises:
             SelfTestError: This machine's arithmetic is wrong.
             HydraError: The weights do not match the graphs.
         """
         executor = load_executor(program, device, threads)
-        return cls(program, program.read_parameters(), executor, threads)
+        return cls(program, program.read_parameters(), executor, threads, spare_memory(threads, free_bytes))
 
     @property
     def device(self) -> str:
         return self._executor.device
 
     def gradient(self, samples: Samples) -> Gradient:
-        return self._accumulate(self.program.micro_batches(samples))
+        batches = self.program.micro_batches(samples)
+        buckets = self.program.buckets_of(samples) if self.threads > 1 else []
+        # A sum of floats depends on its order, so each micro-batch's gradient is kept until all earlier ones are added.
+        spare_bytes = self.spare_bytes - len(buckets) * self.parameters.nbytes
+        operations = sum(self.program.gradient_operations(bucket.length) for bucket in buckets)
+        if len(buckets) < 2 or spare_bytes < 0 or operations < len(buckets) * MIN_THREAD_OPERATIONS:
+            return self._accumulate(batches)
+        vectors = np.zeros((len(buckets), self.size), np.float32)
+        runs = [self._gradient_run(batch, self._totals(vector)) for batch, vector in zip(batches, vectors, strict=True)]
+        self._executor.accumulate_each(runs, spare_bytes)
+        terms = zip(vectors, (run.totals for run in runs), strict=True)
+        return add_gradients(
+            self.size, (Gradient(vector, float(each["loss"]), each["trace"]) for vector, each in terms)
+        )
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
         return self._accumulate([batch])
@@ -142,8 +170,14 @@ class FlatModel(Model):
 
     def score_each(self, samples: Samples) -> Iterator[Score]:
         """Yield the outputs of the evaluation graphs for each sample, in the order of the micro-batches."""
-        for batch in self.program.micro_batches(samples):
-            outputs = self._executor.run(self.program.graphs[batch.bucket].evaluation, self.inputs(batch))
+        batches = list(self.program.micro_batches(samples))
+        graphs = [self.program.graphs[batch.bucket].evaluation for batch in batches]
+        runs = [
+            execution.GraphRun(graph, self.inputs(batch), execution.zero_totals(graph))
+            for graph, batch in zip(graphs, batches, strict=True)
+        ]
+        self._executor.accumulate_each(runs, self.spare_bytes)
+        for batch, (_, _, outputs) in zip(batches, runs, strict=True):
             for row in range(batch.samples):
                 correct = float(outputs["correct"][row]) if "correct" in outputs else 0.0
                 targets = float(outputs["targets"][row]) if "targets" in outputs else 1.0
@@ -151,13 +185,22 @@ class FlatModel(Model):
 
     def _accumulate(self, batches: Iterable[MicroBatch]) -> Gradient:
         vector = np.zeros(self.size, np.float32)
-        totals = self.program.unflatten(vector, "gradient/")
-        totals["loss"] = np.zeros((), np.float32)
-        totals["trace"] = empty_trace()
+        totals = self._totals(vector)
         for batch in batches:
-            graph = self.program.graphs[batch.bucket].gradient
-            self._executor.accumulate(graph, self.inputs(batch), totals)
+            self._executor.accumulate(*self._gradient_run(batch, totals))
         return Gradient(vector, float(totals["loss"]), totals["trace"])
+
+    def _totals(self, vector: Vector) -> dict[str, Array]:
+        """Return the arrays to which a gradient graph adds its outputs. The gradients are views of `vector`."""
+        return self.program.unflatten(vector, "gradient/") | {"loss": np.zeros((), np.float32), "trace": empty_trace()}
+
+    def _gradient_run(self, batch: MicroBatch, totals: dict[str, Array]) -> execution.GraphRun:
+        return execution.GraphRun(self.program.graphs[batch.bucket].gradient, self.inputs(batch), totals)
+
+
+def spare_memory(threads: int, free_bytes: float = math.inf) -> int:
+    """Return the `spare_bytes` of a `FlatModel` with so many `threads`, given the memory that its job leaves free."""
+    return int(min((threads - 1) * MAX_THREAD_BYTES, free_bytes / 2))
 
 
 def load_executor(program: Program, device: str, threads: int) -> execution.Executor:

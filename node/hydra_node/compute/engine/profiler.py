@@ -80,8 +80,10 @@ def working_bytes(program: Program) -> int:
     return max(loading, training)
 
 
-def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAINER_VECTORS, working: int = 0) -> None:
+def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAINER_VECTORS, working: int = 0) -> int:
     """Raise InsufficientMemoryError unless `state_bytes` and `working` more bytes are available.
+
+    The result is the number of bytes that would still be free.
 
     `memory_limit` is the maximum resident memory of this process in bytes, or None for all that is available.
     """
@@ -95,6 +97,7 @@ def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAI
             expected=f"at least {(needed - free) / 1e6 + 1:,.0f} MB more",
             remedy="free memory, raise the setting `memory_limit`, or choose a smaller job",
         )
+    return free - needed
 
 
 def build_model_within_memory(
@@ -105,8 +108,8 @@ def build_model_within_memory(
     Raises:
         InsufficientMemoryError: The program does not fit. Nothing has been allocated.
     """
-    check_memory(program.spec, memory_limit, vectors, working_bytes(program))
-    return FlatModel.of(program, device, threads)
+    free_bytes = check_memory(program.spec, memory_limit, vectors, working_bytes(program))
+    return FlatModel.of(program, device, threads, free_bytes)
 
 
 def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> float:

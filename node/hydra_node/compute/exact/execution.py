@@ -2,8 +2,9 @@
 
 import abc
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -25,6 +26,14 @@ It may pause, or raise `concurrent.futures.CancelledError`, which leaves the tot
 
 class DeviceError(HydraError):
     """An OpenCL device cannot do the work. The totals are as they were, so the CPU can do it instead."""
+
+
+class GraphRun(NamedTuple):
+    """The arguments of one call of `Executor.accumulate`."""
+
+    graph: Graph
+    inputs: Mapping[str, Array]
+    totals: Mapping[str, Array]
 
 
 class Executor(abc.ABC):
@@ -65,15 +74,28 @@ class Executor(abc.ABC):
         cancellation_check.get()()
         self._accumulate(graph, arrays, totals)
 
+    def accumulate_each(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
+        """Call `accumulate` for several runs that share no totals, in any order and perhaps at the same time.
+
+        `spare_bytes` is the memory that this may take beyond what the largest run needs alone.
+        """
+        for run in runs:
+            self.accumulate(*run)
+
     def run(self, graph: Graph, inputs: Mapping[str, Array]) -> dict[str, Array]:
         """Return a graph's outputs, added to zeros. See `accumulate`."""
-        totals = {name: np.zeros(shape, dtype.value) for name, (dtype, shape) in graph.output_types.items()}
+        totals = zero_totals(graph)
         self.accumulate(graph, inputs, totals)
         return totals
 
     @abc.abstractmethod
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         """Do the work of `accumulate` on checked arrays, which include the frozen ones."""
+
+
+def zero_totals(graph: Graph) -> dict[str, Array]:
+    """Return an array of zeros for each output of a graph, by name."""
+    return {name: np.zeros(shape, dtype.value) for name, (dtype, shape) in graph.output_types.items()}
 
 
 def _check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Frozen]) -> None:

@@ -3,6 +3,7 @@
 `planner` translates a graph into `instructions` with fixed addresses, and `functions` defines their elementwise
 operations. Those parts serve every target, and need only NumPy. For a CPU, `words` encodes the instructions, and
 `machine` runs them in code that Numba compiles, on any number of threads. Its inner loops, in `kernels`, are written
-with the vectors of `simd`. For browsers, scripts/webassembly.py compiles the same `machine` to WebAssembly.
+with the vectors of `simd`. `jit` compiles the elementwise `chains` that are worth it, which the machine otherwise
+interprets. For browsers, scripts/webassembly.py compiles the same `machine` to WebAssembly.
 The package never imports torch. Start reading at `instructions`.
 """

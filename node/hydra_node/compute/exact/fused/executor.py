@@ -1,13 +1,24 @@
-"""Give a plan its memory and its threads."""
+"""Give a plan its memory, its compiled chains and its threads.
 
+There are two ways to use several threads, and both give the bits of one thread. The threads can share each instruction
+of one run. That needs no further memory, but they wait for each other thousands of times, and the instructions of a
+small micro-batch have too little work for more than two or three. Or each thread can take whole runs, in its own part
+of the arena. `accumulate_each` does so for all runs whose intermediate results fit in such a part.
+"""
+
+import copy
 import functools
+import queue
 import threading
+import weakref
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 
-from hydra_node.compute.exact.execution import CPU, Executor, cancellation_check
-from hydra_node.compute.exact.fused import machine, planner, words
+from hydra_node.compute.exact.execution import CPU, Executor, GraphRun, cancellation_check
+from hydra_node.compute.exact.fused import jit, machine, planner, words
+from hydra_node.compute.exact.fused.chains import Chain
 from hydra_node.compute.exact.fused.compiling import turn_to_compile
 from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
 from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Scales, Slot, Total
@@ -16,6 +27,8 @@ from hydra_node.compute.exact.weights import Frozen, codes_and_scales, compact_e
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 OPERATIONS_PER_PART = 1 << 35  # about a second. Compiled code notices neither Ctrl-C nor a canceled step.
+MAX_COMPILED_STEPS = 2048
+"""Bounds the time that a stranger's graphs can spend in the compiler to a few seconds. A transformer needs a third."""
 
 
 class FusedExecutor(Executor):
@@ -27,18 +40,80 @@ class FusedExecutor(Executor):
         self._cache_weights = cache_weights
         self._arena = _allocate(0)
         self._derived: dict[DerivedWeight, Array] = {}
+        self._linked = weakref.WeakKeyDictionary[Graph, Array]()
+        self._chains: set[Chain] = set()
+        self._preparing = threading.Lock()  # the copies that `accumulate_each` makes share all of the above
+
+    def accumulate_each(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
+        sizes = {run.graph: self._plan(run.graph).arena_bytes for run in runs}
+        part_bytes = (max(sizes.values(), default=0) + spare_bytes) // self._threads
+        # The longest runs start first, so that the threads finish at about the same time.
+        small = sorted((run for run in runs if sizes[run.graph] <= part_bytes), key=lambda run: -run.graph.operations)
+        super().accumulate_each([run for run in runs if sizes[run.graph] > part_bytes], spare_bytes)
+        if len(small) > 1 and self._threads > 1:
+            self._run_side_by_side(small, max(sizes[run.graph] for run in small))
+        else:
+            super().accumulate_each(small, spare_bytes)
+
+    def _run_side_by_side(self, runs: Sequence[GraphRun], part_bytes: int) -> None:
+        """Give whole runs to threads, each of which has `part_bytes` of the arena."""
+        count = min(self._threads, len(runs))
+        self._reserve(count * part_bytes)
+        idle = queue.SimpleQueue[FusedExecutor]()
+        for arena in np.split(self._arena[: count * part_bytes], count):
+            worker = copy.copy(self)
+            worker._arena = arena
+            worker._threads = self._threads // count
+            idle.put(worker)
+
+        check = cancellation_check.get()
+        checking = threading.Lock()
+
+        def check_in_turn() -> None:
+            with checking:  # a pause for the CPU limit then also holds up the other threads, and is counted once
+                check()
+
+        def work(run: GraphRun) -> None:
+            cancellation_check.set(check_in_turn)
+            worker = idle.get()
+            try:
+                worker.accumulate(*run)
+            finally:
+                idle.put(worker)
+
+        with ThreadPoolExecutor(count, "exact") as pool:
+            list(pool.map(work, runs))  # an exception cancels the runs that have not begun
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
-        plan = planner.plan(graph, self._frozen, compact_encodings(self._frozen), cache_weights=self._cache_weights)
-        if len(self._arena) < plan.arena_bytes:
-            self._arena = _allocate(0)  # frees the old one first
-            self._arena = _allocate(plan.arena_bytes)
-        buffers = [self._arena, plan.literals, *(self._buffer(slot, arrays, totals) for slot in plan.slots)]
+        with self._preparing:
+            plan = self._plan(graph)
+            self._reserve(plan.arena_bytes)
+            buffers = [self._arena, plan.literals, *(self._buffer(slot, arrays, totals) for slot in plan.slots)]
+            if graph not in self._linked:
+                self._linked[graph] = self._link(plan)
         threads = min(self._threads, 1 + graph.operations // OPERATIONS_PER_THREAD)
         count = pieces(plan.instructions, 1 + graph.operations // OPERATIONS_PER_PART)
-        for code in _parts(plan, count):
+        for code in _parts(self._linked[graph], plan.instructions, count):
             cancellation_check.get()()
             _run(code, count, buffers, threads)
+
+    def _plan(self, graph: Graph) -> planner.ExecutionPlan:
+        return planner.plan(graph, self._frozen, compact_encodings(self._frozen), cache_weights=self._cache_weights)
+
+    def _reserve(self, arena_bytes: int) -> None:
+        if len(self._arena) < arena_bytes:
+            self._arena = _allocate(0)  # frees the old one first
+            self._arena = _allocate(arena_bytes)
+
+    def _link(self, plan: planner.ExecutionPlan) -> Array:
+        """Return a plan's code with the addresses of its compiled chains, as far as MAX_COMPILED_STEPS allows."""
+        for chain in plan.chains:
+            if sum(map(len, self._chains)) + len(chain) <= MAX_COMPILED_STEPS:
+                self._chains.add(chain)
+        code = plan.code.copy()  # a gateway sends the plan's own code to browsers
+        for chain, address in jit.compile_chains(each for each in plan.chains if each in self._chains).items():
+            code[plan.chains[chain]] = address
+        return code
 
     def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Array:
         match slot:
@@ -54,16 +129,16 @@ class FusedExecutor(Executor):
         return self._derived[slot]
 
 
-def _parts(plan: planner.ExecutionPlan, count: int) -> Iterator[Array]:
+def _parts(code: Array, instructions: int, count: int) -> Iterator[Array]:
     """Yield the code of `count` instructions at a time."""
     start = 0
-    for _ in range(count, plan.instructions, max(1, count)):
+    for _ in range(count, instructions, max(1, count)):
         end = start
         for _ in range(count):
-            end += plan.code[end]  # an instruction begins with its length
-        yield plan.code[start:end]
+            end += code[end]  # an instruction begins with its length
+        yield code[start:end]
         start = end
-    yield plan.code[start:]
+    yield code[start:]
 
 
 def _pack(slot: PackedWeight, weight: Frozen) -> Array:

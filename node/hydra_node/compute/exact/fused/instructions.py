@@ -17,6 +17,8 @@ LANES = 16
 """Elements in a vector, and rows in a panel of a matrix."""
 VECTOR_BYTES = 4 * LANES
 PACKED_BLOCK_BYTES = VECTOR_BYTES * (1 + BLOCK // 2)
+TILE_PANELS = 3
+"""Panels of the right matrix that a CPU multiplies with one left panel at a time."""
 MAX_FUSED = 64
 """Nodes in one `Map`."""
 REGISTERS = 4 * MAX_FUSED + 1

@@ -6,6 +6,7 @@ column `k` of 16 rows, so that sums and maxima along a row need no operation acr
 
 import math
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.fused.functions import (
@@ -29,6 +30,7 @@ from hydra_node.compute.exact.fused.instructions import (
     OPERATIONS,
     PACKED_BLOCK_BYTES,
     PLAIN,
+    TILE_PANELS,
     VECTOR_BYTES,
 )
 from hydra_node.compute.exact.fused.simd import (
@@ -38,6 +40,7 @@ from hydra_node.compute.exact.fused.simd import (
     FOUR_INTS,
     INTS,
     SHORTS,
+    VECTOR_TYPES,
     WEBASSEMBLY,
     Register,
     Variable,
@@ -45,13 +48,13 @@ from hydra_node.compute.exact.fused.simd import (
     join,
     kernel,
     loop,
+    only_if,
     switch,
     target_has,
 )
 from hydra_node.compute.exact.graph import DType, Operator
 from hydra_node.compute.exact.weights import SCALE_BLOCK, Encoding
 
-_TYPES = {DType.FLOAT: FLOATS, DType.INT: INTS}
 _COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
 _SCALE_SHIFT = int(math.log2(SCALE_BLOCK))
 
@@ -60,7 +63,7 @@ def _evaluate(opcode: int, addresses: Sequence[Register], position: Register) ->
     if opcode == OPCODES[Operator.RANGE, DType.INT]:
         return position.broadcast() + position.constant(list(range(LANES)), INTS)
     operands = zip(addresses, operand_types(opcode), strict=False)
-    return evaluate(opcode, [address.load(_TYPES[dtype]) for address, dtype in operands])
+    return evaluate(opcode, [address.load(VECTOR_TYPES[dtype]) for address, dtype in operands])
 
 
 @kernel
@@ -167,9 +170,9 @@ def fold(opcode: Register, total: Register, stage: Register, count: Register) ->
     combining = [code for code, (name, _) in enumerate(OPERATIONS) if name in (Operator.ADD, Operator.MAXIMUM)]
     for case in switch(opcode, combining):
         _, dtype = OPERATIONS[case]
-        result = Variable(stage.load(_TYPES[dtype]))
+        result = Variable(stage.load(VECTOR_TYPES[dtype]))
         with loop(count, start=1) as index:
-            result.set(evaluate(case, [result.get(), (stage + index * VECTOR_BYTES).load(_TYPES[dtype])]))
+            result.set(evaluate(case, [result.get(), (stage + index * VECTOR_BYTES).load(VECTOR_TYPES[dtype])]))
         total.store(result.get())
 
 
@@ -188,8 +191,43 @@ def quantize(packed: Register, stage: Register, pairs: Register) -> None:
         (packed + (index + 1) * VECTOR_BYTES).store(pair)
 
 
-def _tile_rows() -> int:
-    """Return how many rows of a matrix product are summed at once, in registers. It does not affect the result."""
+class _Product(NamedTuple):
+    """The product of up to LANES rows of one packed panel with some adjacent panels of another matrix.
+
+    Attributes:
+        result: The address of the result's first element.
+        row_bytes: The distance between two rows of the result.
+        left: The address of the left panel.
+        right: The address of the first right panel.
+        rows: The number of rows of the left panel.
+        depth: The number of columns of both matrices.
+    """
+
+    result: Register
+    row_bytes: Register
+    left: Register
+    right: Register
+    rows: Register
+    depth: Register
+
+    @property
+    def pairs(self) -> Register:
+        """The number of vectors in a panel that hold integers."""
+        return (self.depth + 1) // 2
+
+    @property
+    def blocks(self) -> Register:
+        """The number of blocks in a panel."""
+        return (self.depth + (c.BLOCK - 1)) // c.BLOCK
+
+    @property
+    def panel_bytes(self) -> Register:
+        """The distance between two right panels."""
+        return (self.blocks + self.pairs) * VECTOR_BYTES
+
+
+def _narrow_tile_rows() -> int:
+    """Return how many rows are multiplied with a single panel at once. It does not affect the result."""
     if target_has(AVX512):
         # A row is one register. Two multiply-accumulates (VNNI) can start in each cycle and take about four,
         # so with fewer than eight sums the processor would wait.
@@ -200,25 +238,68 @@ def _tile_rows() -> int:
 
 
 @kernel
-def multiply_panels(tile: Register, left: Register, right: Register, rows: Register, pairs: Register) -> None:
-    """Write the dot products of `rows` rows of one packed panel with the 16 rows of another, one vector for each."""
-    with loop(rows.constant(LANES)) as row:
-        (tile + row * VECTOR_BYTES).store(tile.constant(0, FLOATS))
-    block_pairs = c.BLOCK // 2
-    tile_rows = _tile_rows()
-    with loop((pairs + (block_pairs - 1)) >> int(math.log2(block_pairs))) as block:
-        count = minimum(pairs - block * block_pairs, block_pairs)
-        right_block = right + block * PACKED_BLOCK_BYTES
-        with loop((rows + (tile_rows - 1)) >> int(math.log2(tile_rows))) as group:
-            left_block = left + block * PACKED_BLOCK_BYTES + group * (4 * tile_rows)
-            dots = [Variable(tile.constant(0, INTS)) for _ in range(tile_rows)]
-            with loop(count + 1, start=1) as pair:
+def multiply_panels(
+    result: Register,
+    row_bytes: Register,
+    left: Register,
+    right: Register,
+    rows: Register,
+    columns: Register,
+    depth: Register,
+) -> None:
+    """Write the dot products of `rows` rows of one packed panel with `columns` rows of up to TILE_PANELS others."""
+    product = _Product(result, row_bytes, left, right, rows, depth)
+    done = columns.constant(0)
+    if target_has(AVX512):
+        # Only its 32 registers hold the 12 integer sums and the 12 totals of 4 rows by 3 panels. Such a tile reads 7
+        # vectors for 12 multiplications, where a narrow one reads 9 for 8.
+        is_wide = columns.equals(TILE_PANELS * LANES)
+        with only_if(is_wide):
+            _multiply_tiles(product, 4, TILE_PANELS, None)
+        done = is_wide.select(TILE_PANELS, done)
+    with loop((columns + (LANES - 1)) // LANES, start=done) as panel:
+        narrow = product._replace(result=result + panel * VECTOR_BYTES, right=right + panel * product.panel_bytes)
+        _multiply_tiles(narrow, _narrow_tile_rows(), 1, columns - panel * LANES)
+
+
+def _multiply_tiles(product: _Product, height: int, panels: int, width: Register | None) -> None:
+    """Compute and store a product in tiles of `height` rows by some `panels`. A single panel has `width` columns."""
+    with loop((product.rows + (height - 1)) // height) as tile:
+        totals = _sum_tile(product, tile, height, panels)
+        for offset in range(height):
+            row = tile * height + offset
+            target = product.result + row * product.row_bytes
+            with only_if(row < product.rows):
+                if width is None:
+                    for panel in range(panels):
+                        (target + panel * VECTOR_BYTES).store(totals[offset, panel])
+                    continue
+                with only_if(width >= LANES):
+                    target.store(totals[offset, 0])
+                with only_if(width < LANES):  # only AVX-512 writes as fast through a mask
+                    target.store(totals[offset, 0].as_int(), width.first_lanes())
+
+
+def _sum_tile(product: _Product, tile: Register, height: int, panels: int) -> dict[tuple[int, int], Register]:
+    """Return the dot products of one tile, as a vector for each of its rows and each panel."""
+    cells = [(row, panel) for panel in range(panels) for row in range(height)]
+    totals = {cell: Variable(tile.constant(0, FLOATS)) for cell in cells}
+    panel_bytes = product.panel_bytes
+    with loop(product.blocks) as block:
+        count = minimum(product.pairs - block * (c.BLOCK // 2), c.BLOCK // 2)
+        left_block = product.left + block * PACKED_BLOCK_BYTES + tile * (4 * height)
+        right_blocks = [product.right + block * PACKED_BLOCK_BYTES + panel_bytes * panel for panel in range(panels)]
+        dots = {cell: Variable(tile.constant(0, INTS)) for cell in cells}
+        with loop(count + 1, start=1) as pair:
+            if panels > 1:  # a model's weights come from main memory, so each tile fetches one of the next panels
+                (right_blocks[0] + panel_bytes * (minimum(tile, panels - 1) + panels) + pair * VECTOR_BYTES).prefetch()
+            for panel, right_block in enumerate(right_blocks):
                 columns = (right_block + pair * VECTOR_BYTES).load(INTS)
-                sums = add_pair_products([dot.get() for dot in dots], left_block + pair * VECTOR_BYTES, columns)
-                for dot, updated in zip(dots, sums, strict=True):
-                    dot.set(updated)
-            for offset, dot in enumerate(dots):
-                total = tile + (group * tile_rows + offset) * VECTOR_BYTES
-                left_scale = (left_block + 4 * offset).load_repeated(FLOATS)
-                term = dot.get().to_float() * left_scale * right_block.load(FLOATS)
-                total.store(total.load(FLOATS) + term)
+                sums = [dots[row, panel].get() for row in range(height)]
+                for row, updated in enumerate(add_pair_products(sums, left_block + pair * VECTOR_BYTES, columns)):
+                    dots[row, panel].set(updated)
+        for row, panel in cells:
+            left_scale = (left_block + 4 * row).load_repeated(FLOATS)
+            term = dots[row, panel].get().to_float() * left_scale * right_blocks[panel].load(FLOATS)
+            totals[row, panel].set(totals[row, panel].get() + term)
+    return {cell: total.get() for cell, total in totals.items()}

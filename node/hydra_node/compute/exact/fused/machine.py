@@ -14,9 +14,32 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused import kernels
-from hydra_node.compute.exact.fused.instructions import LANES, NOWHERE, PACKED_BLOCK_BYTES, PLAIN, VECTOR_BYTES
-from hydra_node.compute.exact.fused.simd import fetch_and_add, floats_at, ints_at, read_atomically, yield_processor
-from hydra_node.compute.exact.fused.words import CHUNK, HEADER, REGISTER_BYTES, Kind, MapStep
+from hydra_node.compute.exact.fused.instructions import (
+    LANES,
+    NOWHERE,
+    PACKED_BLOCK_BYTES,
+    PLAIN,
+    TILE_PANELS,
+    VECTOR_BYTES,
+)
+from hydra_node.compute.exact.fused.simd import (
+    call_chain,
+    fetch_and_add,
+    floats_at,
+    ints_at,
+    read_atomically,
+    words_at,
+    yield_processor,
+)
+from hydra_node.compute.exact.fused.words import (
+    CHUNK,
+    ELEMENTS_PER_CLAIM,
+    FIRST_STEP,
+    HEADER,
+    REGISTER_BYTES,
+    Kind,
+    MapStep,
+)
 
 Words = NDArray[Any]
 _Function = TypeVar("_Function", bound=Callable[..., Any])
@@ -96,11 +119,13 @@ def _transfer(words: Words, view: int, slots: Words, start: int, count: int, buf
 
 
 @_compiled
-def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) -> None:
-    """`registers` holds each register's address and step. It points to its own buffer only if it has to."""
-    start = unit * CHUNK
+def _interpret(words: Words, slots: Words, start: int, scratch: int, registers: Words) -> None:
+    """Run the steps of a MAP on the chunk that begins with the element `start`.
+
+    `registers` holds each register's address and step. It points to its own buffer only if it has to.
+    """
     count = min(CHUNK, words[0] - start)
-    at = 1
+    at = FIRST_STEP
     while at < len(words):
         step, register = words[at], words[at + 1]
         address = scratch + register * REGISTER_BYTES
@@ -131,6 +156,48 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
         else:
             _transfer(words, view, slots, start, count, address, is_load=True)
         registers[register, 0], registers[register, 1] = address, advance
+
+
+@_compiled
+def _list_operands(words: Words, slots: Words, position: int, table: int) -> None:
+    """Fill the `table` of a compiled chain for a rectangle that begins with the element `position`. See `jit`."""
+    width = words[2]
+    at = FIRST_STEP
+    while at < len(words):
+        if words[at] == MapStep.COMPUTE:
+            if words[at + 2] != NOWHERE:
+                words_at(table)[0] = _place(words, at + 2, slots) + 4 * position
+                words_at(table)[1] = 4 * width
+                table += 16
+            at += 8
+            continue
+        view = at + 2
+        axes, length, stride = words[view + 2], words[view + 3], words[view + 4]
+        words_at(table)[0] = _locate(words, view, slots, position)
+        words_at(table)[1] = 4 * (words[view + 6] if length == width and axes > 1 else width * stride)
+        table += 16
+        at = view + 3 + 2 * axes
+
+
+@_compiled
+def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) -> None:
+    size, chain, width, height = words[0], words[1], words[2], words[3]
+    position = unit * ELEMENTS_PER_CLAIM
+    end = min(size, position + ELEMENTS_PER_CLAIM)
+    if not chain:
+        for start in range(position, end, CHUNK):
+            _interpret(words, slots, start, scratch, registers)
+        return
+    row, column = divmod(position % (width * height), width)
+    while position < end:
+        # A unit may begin and end within a row. All whole rows between are taken at once, up to the rectangle's last.
+        columns = min(width - column, end - position)
+        rows = min(height - row, (end - position) // width) if columns == width else 1
+        _list_operands(words, slots, position, scratch)
+        call_chain(chain, scratch, rows, columns)
+        position += rows * columns
+        row = 0 if row + rows == height else row + rows
+        column = 0
 
 
 @_compiled
@@ -200,26 +267,23 @@ def _pack(words: Words, slots: Words, unit: int, scratch: int) -> None:
 
 
 @_compiled
-def _matmul(words: Words, slots: Words, unit: int, scratch: int) -> None:
-    rows, columns, depth, band, row_stride = words[6], words[7], words[8], words[9], words[10]
+def _matmul(words: Words, slots: Words, unit: int) -> None:
+    rows, columns, depth, band, span, row_stride = words[6], words[7], words[8], words[9], words[10], words[11]
     left_panels, right_panels = _count(rows, LANES), _count(columns, LANES)
-    batch, rest = divmod(unit, left_panels * right_panels)
-    # A band of left panels stays in the second-level cache while all right panels pass by.
-    band_index, rest = divmod(rest, band * right_panels)
-    right_panel, left_panel = divmod(rest, min(band, left_panels - band_index * band))
-    left_panel += band_index * band
-    left = _place(words, 0, slots) + (batch * left_panels + left_panel) * _panel_bytes(depth)
-    right = _place(words, 2, slots) + (batch * right_panels + right_panel) * _panel_bytes(depth)
-    height = min(LANES, rows - left_panel * LANES)
-    width = min(LANES, columns - right_panel * LANES)
-    kernels.multiply_panels(scratch, left, right, height, _count(depth, 2))
-    corner = _place(words, 4, slots) + 4 * ((batch * rows + left_panel * LANES) * row_stride + right_panel * LANES)
-    for row in range(height):
-        target, source = corner + 4 * row * row_stride, scratch + row * VECTOR_BYTES
-        if width == LANES:
-            kernels.copy_vectors(target, source, 0, 1)
-        else:
-            _copy(target, 1, source, 1, width)
+    spans = _count(right_panels, span)
+    batch, rest = divmod(unit, _count(left_panels, band) * spans)
+    band_index, span_index = divmod(rest, spans)
+    panel_bytes = _panel_bytes(depth)
+    lefts = _place(words, 0, slots) + batch * left_panels * panel_bytes
+    rights = _place(words, 2, slots) + batch * right_panels * panel_bytes
+    results = _place(words, 4, slots) + 4 * batch * rows * row_stride
+    for right_panel in range(span_index * span, min(right_panels, (span_index + 1) * span), TILE_PANELS):
+        width = min(TILE_PANELS * LANES, columns - right_panel * LANES)
+        for left_panel in range(band_index * band, min(left_panels, (band_index + 1) * band)):
+            height = min(LANES, rows - left_panel * LANES)
+            corner = results + VECTOR_BYTES * (left_panel * row_stride + right_panel)
+            left, right = lefts + left_panel * panel_bytes, rights + right_panel * panel_bytes
+            kernels.multiply_panels(corner, 4 * row_stride, left, right, height, width, depth)
 
 
 @_compiled
@@ -287,7 +351,7 @@ def _work(kind: int, words: Words, slots: Words, unit: int, scratch: int, regist
     elif kind == Kind.PACK:
         _pack(words, slots, unit, scratch)
     elif kind == Kind.MATMUL:
-        _matmul(words, slots, unit, scratch)
+        _matmul(words, slots, unit)
     elif kind == Kind.REDUCE:
         _reduce(words, slots, unit, scratch)
     elif kind == Kind.GATHER:

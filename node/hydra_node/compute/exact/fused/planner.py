@@ -8,8 +8,8 @@ Where memory is short, frozen weights are not kept in quantized form. Each produ
 strip of rows at a time, straight from the 16 or 8 bits in which it is stored.
 """
 
-import itertools
 import weakref
+from array import array
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from hydra_node.compute.exact.fused import words
 from hydra_node.compute.exact.fused.arena import UNLIMITED, Arena
+from hydra_node.compute.exact.fused.chains import Chain, find_loop_nest
 from hydra_node.compute.exact.fused.instructions import (
     ARENA,
     CANONICALIZE,
@@ -49,6 +50,7 @@ from hydra_node.compute.exact.graph import ELEMENTWISE, Array, DType, Graph, Nod
 from hydra_node.compute.exact.weights import Encoding
 
 _STRIP_BYTES = 1 << 22  # stays in a CPU's last-level cache between its quantization and its product
+_MIN_COMPILED_WORK = 1 << 20  # elements times steps, at which compiling a chain pays after some hundred runs
 _MIN_STRIP_PANELS = 16  # a narrower strip of a transposed weight would use only part of each cache line
 
 
@@ -142,10 +144,13 @@ class ExecutionPlan(Layout):
     Attributes:
         code: The instructions as int64 `words`, which take a fraction of the memory of their objects.
         instructions: Their number.
+        chains: The elementwise chains that are worth compiling, those with the most work first. Each has the indices
+            in `code` at which an executor may put the address of its compiled function.
     """
 
     code: Array
     instructions: int
+    chains: Mapping[Chain, Sequence[int]]
 
 
 class _Weights(NamedTuple):
@@ -193,10 +198,25 @@ def translate(
 
 
 def _encoded_plan(graph: Graph, frozen: Mapping[str, Encoding], target: Target) -> ExecutionPlan:
-    encoded: list[list[int]] = []
-    layout = translate(graph, frozen, target, lambda instruction: encoded.append(words.encode(instruction)))
-    code = np.fromiter(itertools.chain.from_iterable(encoded), np.int64)
-    return ExecutionPlan(layout.literals, layout.slots, layout.arena_bytes, code, len(encoded))
+    code = array("q")
+    instructions = 0
+    uses: dict[Chain, list[int]] = defaultdict(list)
+    work = Counter[Chain]()
+
+    def emit(instruction: Instruction) -> None:
+        nonlocal instructions
+        instructions += 1
+        nest = None
+        if isinstance(instruction, Map) and (nest := find_loop_nest(instruction)):
+            uses[nest.chain].append(len(code) + words.CHAIN_WORD)
+            work[nest.chain] += instruction.size * len(nest.chain)
+        code.extend(words.encode(instruction, nest))
+
+    layout = translate(graph, frozen, target, emit)
+    chains = {chain: uses[chain] for chain, amount in work.most_common() if amount >= _MIN_COMPILED_WORK}
+    return ExecutionPlan(
+        layout.literals, layout.slots, layout.arena_bytes, np.array(code, np.int64), instructions, chains
+    )
 
 
 def _is_elementwise(node: Node) -> bool:

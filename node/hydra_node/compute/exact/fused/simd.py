@@ -22,6 +22,7 @@ from numba.extending import lower_builtin
 
 from hydra_node.compute.exact.fused.functions import ExactFunction, Expression
 from hydra_node.compute.exact.fused.instructions import LANES
+from hydra_node.compute.exact.graph import DType
 
 _INT16, _INT32, _INT64 = ir.IntType(16), ir.IntType(32), ir.IntType(64)
 FLOATS = ir.VectorType(ir.FloatType(), LANES)
@@ -31,6 +32,10 @@ LONGS = ir.VectorType(_INT64, LANES)
 SHORTS = ir.VectorType(_INT16, LANES)
 BYTES = ir.VectorType(ir.IntType(8), LANES)
 FOUR_INTS = ir.VectorType(_INT32, 4)
+WORD = _INT64
+VECTOR_TYPES = {DType.FLOAT: FLOATS, DType.INT: INTS}
+CHAIN_SIGNATURE = ir.FunctionType(ir.VoidType(), [WORD] * 3)
+"""The type of the functions that `jit` compiles."""
 
 AVX512 = "+avx512bw"
 """The feature by which `target_has` recognizes AVX-512 with instructions for int16."""
@@ -84,6 +89,10 @@ class Register(Expression):
     def _select(self, chosen: Register, otherwise: Register) -> Register:
         return self._emit("select", self.value, chosen.value, otherwise.value)
 
+    def __floordiv__(self, divisor: int) -> Register:
+        """Divide a count, which is never negative."""
+        return self._emit("udiv", self.value, self.constant(divisor).value)
+
     def is_nan(self) -> Register:
         return self._emit("fcmp_unordered", "uno", self.value, self.value)
 
@@ -123,14 +132,32 @@ class Register(Expression):
         mask = ir.Constant(ir.VectorType(_INT32, len(lanes)), list(lanes))
         return self._emit("shuffle_vector", self.value, other.value, mask)
 
-    def load(self, of: Any) -> Register:
-        """Read from this address."""
+    def load(self, of: Any, mask: Register | None = None) -> Register:
+        """Read from this address. With a `mask`, which needs INTS, the memory of the other lanes is not touched."""
         pointer = self.builder.inttoptr(self.value, of.as_pointer())
-        return Register(self.builder, self.builder.load(pointer, align=1, typ=of))
+        if mask is None:
+            return Register(self.builder, self.builder.load(pointer, align=1, typ=of))
+        return self._call(f"llvm.masked.load.v{LANES}i32.p0", of, pointer, _INT32(4), mask.value, ir.Constant(of, None))
 
-    def store(self, content: Register) -> None:
-        """Write to this address."""
-        self.builder.store(content.value, self.builder.inttoptr(self.value, content.value.type.as_pointer()), align=4)
+    def store(self, content: Register, mask: Register | None = None) -> None:
+        """Write to this address. With a `mask`, which needs INTS, the memory of the other lanes is not touched."""
+        pointer = self.builder.inttoptr(self.value, content.value.type.as_pointer())
+        if mask is None:
+            self.builder.store(content.value, pointer, align=4)
+        else:
+            self._call(
+                f"llvm.masked.store.v{LANES}i32.p0", ir.VoidType(), content.value, pointer, _INT32(4), mask.value
+            )
+
+    def prefetch(self) -> None:
+        """Start to fetch this address into the second-level cache. An invalid address is ignored."""
+        pointer = self.builder.inttoptr(self.value, ir.PointerType())
+        reading, second_level, data = _INT32(0), _INT32(2), _INT32(1)
+        self._call("llvm.prefetch.p0", ir.VoidType(), pointer, reading, second_level, data)
+
+    def first_lanes(self) -> Register:
+        """Return a mask that is set in as many leading lanes as this integer counts."""
+        return self.broadcast() > self.constant(list(range(LANES)), INTS)
 
     def broadcast(self) -> Register:
         """Repeat the low 32 bits of this integer in every lane."""
@@ -168,10 +195,17 @@ class Variable:
 
 
 @contextlib.contextmanager
-def loop(count: Register, start: int = 0) -> Iterator[Register]:
+def loop(count: Register, start: Register | int = 0) -> Iterator[Register]:
     """Repeat the block at run time for each index from `start` to `count`."""
-    with cgutils.for_range(count.builder, count.value, start=_INT64(start)) as state:
+    first = start.value if isinstance(start, Register) else _INT64(start)
+    with cgutils.for_range(count.builder, count.value, start=first) as state:
         yield Register(count.builder, state.index)
+
+
+def only_if(condition: Register) -> contextlib.AbstractContextManager[None]:
+    """Run the block only if a comparison of two integers holds at run time."""
+    block: contextlib.AbstractContextManager[None] = condition.builder.if_then(condition.value)
+    return block
 
 
 def switch(selector: Register, cases: Sequence[int]) -> Iterator[int]:
@@ -274,10 +308,18 @@ def _yield_processor(_unused: Register) -> None:
     _unused._call("SwitchToThread" if is_windows else "sched_yield", _INT32)
 
 
+def _call_chain(function: Register, table: Register, rows: Register, columns: Register) -> None:
+    if not target_has(WEBASSEMBLY):  # a browser gets no compiled chains
+        pointer = function.convert("inttoptr", CHAIN_SIGNATURE.as_pointer())
+        function.builder.call(pointer.value, [table.value, rows.value, columns.value])
+
+
+call_chain = kernel(_call_chain)
 fetch_and_add = kernel(_fetch_and_add, types.int64)
 read_atomically = kernel(_read_atomically, types.int64)
 yield_processor = kernel(_yield_processor)
 ints_at = kernel(lambda address: address.convert("inttoptr", _INT32.as_pointer()), types.CPointer(types.int32))
+words_at = kernel(lambda address: address.convert("inttoptr", WORD.as_pointer()), types.CPointer(types.int64))
 floats_at = kernel(
     lambda address: address.convert("inttoptr", ir.FloatType().as_pointer()), types.CPointer(types.float32)
 )

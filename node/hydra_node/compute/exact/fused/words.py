@@ -8,10 +8,12 @@ import enum
 from collections.abc import Sequence
 
 from hydra_node.compute.exact.constants import BLOCK
+from hydra_node.compute.exact.fused.chains import LoopNest
 from hydra_node.compute.exact.fused.instructions import (
     LANES,
     NOWHERE,
     REGISTERS,
+    TILE_PANELS,
     Compute,
     Elements,
     Gather,
@@ -35,7 +37,13 @@ CHUNK = 512
 REGISTER_BYTES = 4 * CHUNK
 SCRATCH_BYTES = REGISTERS * REGISTER_BYTES
 
-_ELEMENTS_PER_CLAIM = 1 << 14  # some microseconds of work, against which claiming it costs little
+ELEMENTS_PER_CLAIM = 1 << 14
+"""Some microseconds of work, against which claiming it costs little."""
+CHAIN_WORD = HEADER + 1
+"""Where a MAP instruction holds the address of its compiled chain. With 0 there, the machine interprets the steps."""
+FIRST_STEP = 4
+"""The number of a MAP instruction's arguments before its steps."""
+
 _PRODUCTS_PER_ELEMENT = 32
 _BAND_BYTES = 1 << 18
 _COLUMN_PANELS = 8  # reduced together when their rows are adjacent in memory
@@ -46,11 +54,11 @@ class Kind(enum.IntEnum):
     """An instruction, with its arguments and its unit of work. A matrix is `place, batch, rows, depth, 3 strides`."""
 
     MAP = 0
-    """`size, *steps`. A unit runs all steps on one chunk."""
+    """`size, compiled chain, width, height, *steps`. A unit runs all steps on ELEMENTS_PER_CLAIM elements."""
     PACK = 1
     """`matrix, place, storage`. A unit quantizes one block of one panel."""
     MATMUL = 2
-    """`left place, right place, result place, rows, columns, depth, band, row stride`. A unit multiplies two panels."""
+    """`3 places, rows, columns, depth, band, span, row stride`. A unit multiplies `band` by `span` panels."""
     REDUCE = 3
     """`matrix, place, opcode, panels`. A unit reduces that many panels."""
     GATHER = 4
@@ -70,14 +78,14 @@ class MapStep(enum.IntEnum):
     """`register, place, opcode, 3 operand registers`. The slot is NOWHERE if the result stays in its register."""
 
 
-def encode(instruction: Instruction) -> list[int]:
-    """Return the words of an instruction."""
+def encode(instruction: Instruction, nest: LoopNest | None = None) -> list[int]:
+    """Return the words of an instruction. A `Map` that may be compiled comes with its loop `nest`."""
     match instruction:
         case Map(size, steps):
-            arguments = [size]
+            arguments = [size, 0, nest.width, nest.height] if nest else [size, 0, 0, 0]
             for step in steps:
                 arguments += _step(step)
-            return _with_header(Kind.MAP, pieces(size, CHUNK), CHUNK, arguments)
+            return _with_header(Kind.MAP, pieces(size, ELEMENTS_PER_CLAIM), ELEMENTS_PER_CLAIM, arguments)
         case Pack():
             return _pack(instruction)
         case Matmul():
@@ -93,7 +101,7 @@ def encode(instruction: Instruction) -> list[int]:
 
 
 def _with_header(kind: Kind, units: int, elements_per_unit: int, arguments: Sequence[int]) -> list[int]:
-    grain = pieces(_ELEMENTS_PER_CLAIM, elements_per_unit)
+    grain = pieces(ELEMENTS_PER_CLAIM, elements_per_unit)
     return [HEADER + len(arguments), kind, units, grain, *arguments]
 
 
@@ -130,11 +138,18 @@ def _pack(pack: Pack) -> list[int]:
 
 
 def _matmul(product: Matmul) -> list[int]:
-    band = max(2, _BAND_BYTES // (2 * LANES * product.depth))
-    units = product.batch * pieces(product.rows, LANES) * pieces(product.columns, LANES)
-    elements = LANES * LANES * pieces(product.depth, _PRODUCTS_PER_ELEMENT)
+    left_panels, right_panels = pieces(product.rows, LANES), pieces(product.columns, LANES)
+    cached_panels = max(2, _BAND_BYTES // (2 * LANES * product.depth))
+    if right_panels <= cached_panels:
+        # A small right matrix, as in attention or an adapter, stays in the cache, so the result is written in order.
+        band, span = 1, right_panels
+    else:
+        # A band of left panels stays in the second-level cache while all right panels pass by.
+        band, span = min(left_panels, cached_panels), TILE_PANELS
+    units = product.batch * pieces(left_panels, band) * pieces(right_panels, span)
+    elements = band * span * LANES * LANES * pieces(product.depth, _PRODUCTS_PER_ELEMENT)
     arguments = [*product.left, *product.right, *product.result]
-    arguments += [product.rows, product.columns, product.depth, band, product.row_stride]
+    arguments += [product.rows, product.columns, product.depth, band, span, product.row_stride]
     return _with_header(Kind.MATMUL, units, pieces(elements, 4), arguments)
 
 

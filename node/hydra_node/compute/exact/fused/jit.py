@@ -1,0 +1,96 @@
+"""Compile elementwise chains for this processor, with the LLVM that Numba brings.
+
+A compiled chain emits each operation from `functions`, exactly as the interpreter's kernel does, and LLVM may neither
+reorder nor fuse floating-point operations. Both ways therefore give the same bits.
+
+A stranger's graph decides only which of these fixed operations follow each other. Its constants, sizes and addresses
+remain data, so it cannot place bytes of its own choice in executable memory.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from llvmlite import binding, ir
+from numba.core.compiler_lock import global_compiler_lock
+from numba.core.registry import cpu_target
+
+from hydra_node.compute.exact.fused.chains import Action, Chain
+from hydra_node.compute.exact.fused.functions import evaluate, operand_types
+from hydra_node.compute.exact.fused.instructions import LANES, VECTOR_BYTES
+from hydra_node.compute.exact.fused.simd import CHAIN_SIGNATURE, INTS, VECTOR_TYPES, WORD, Register, loop
+
+_INTERLEAVED = 2
+"""Vectors in one pass of the loop. Each step waits for the one before, and meanwhile another vector can advance."""
+
+_addresses: dict[Chain, int] = {}
+_engines: list[Any] = []  # which own the compiled code
+
+
+def compile_chains(chains: Iterable[Chain]) -> dict[Chain, int]:
+    """Return the address of a function for each chain. A process compiles a chain once, in about 20 ms.
+
+    A function takes the address of a table, and the numbers of rows and of columns to process. For each operand in
+    memory, the table holds two int64: the address of its first element, and the bytes from one row to the next.
+    """
+    wanted = list(chains)
+    with global_compiler_lock:  # LLVM must not be used by two threads at once
+        missing = [chain for chain in wanted if chain not in _addresses]
+        if missing:
+            _addresses.update(zip(missing, _compile(missing), strict=True))
+        return {chain: _addresses[chain] for chain in wanted}
+
+
+def _compile(chains: Sequence[Chain]) -> list[int]:
+    triple, processor, features = cpu_target.target_context.codegen().magic_tuple()
+    module = ir.Module()
+    module.triple = triple
+    names = [f"chain_{number}" for number in range(len(chains))]
+    for name, chain in zip(names, chains, strict=True):
+        _emit_function(ir.Function(module, CHAIN_SIGNATURE, name), chain)
+    # The code is already in vectors and registers. LLVM's optimizer would take several times as long, for no gain.
+    target = binding.Target.from_triple(triple).create_target_machine(processor, features, opt=1, jit=True)
+    engine = binding.create_mcjit_compiler(binding.parse_assembly(str(module)), target)
+    engine.finalize_object()
+    _engines.append(engine)
+    return [engine.get_function_address(name) for name in names]
+
+
+def _emit_function(function: Any, chain: Chain) -> None:
+    builder = ir.IRBuilder(function.append_basic_block())
+    table, rows, columns = (Register(builder, argument) for argument in function.args)
+    operands = sum(step.action is not Action.COMPUTE for step in chain)
+    entries = [((table + 16 * each).load(WORD), (table + (16 * each + 8)).load(WORD)) for each in range(operands)]
+    passes = columns // (_INTERLEAVED * LANES)
+    with loop(rows) as row:
+        addresses = [first + row * row_bytes for first, row_bytes in entries]
+        # Reading these before the loop tells LLVM that the loop's stores cannot change them.
+        actions = [step.action for step in chain if step.action is not Action.COMPUTE]
+        sources = [
+            address.load_repeated(INTS) if action is Action.REPEAT else address
+            for address, action in zip(addresses, actions, strict=True)
+        ]
+        with loop(passes) as index:
+            _emit_steps(chain, sources, [index * _INTERLEAVED + each for each in range(_INTERLEAVED)], None)
+        with loop((columns + (LANES - 1)) // LANES, start=passes * _INTERLEAVED) as vector:
+            _emit_steps(chain, sources, [vector], (columns - vector * LANES).first_lanes())
+    builder.ret_void()
+
+
+def _emit_steps(chain: Chain, sources: Sequence[Register], vectors: Sequence[Register], mask: Register | None) -> None:
+    """Run a chain on some `vectors` of a row, given by their numbers. A `mask` limits the last ones to the row."""
+    remaining = iter(sources)
+    registers: list[dict[int, Register]] = [{} for _ in vectors]
+    for step in chain:
+        source = sources[0] if step.action is Action.COMPUTE else next(remaining)
+        for values, vector in zip(registers, vectors, strict=True):
+            match step.action:
+                case Action.LOAD:
+                    values[step.register] = (source + vector * VECTOR_BYTES).load(INTS, mask)
+                case Action.REPEAT:
+                    values[step.register] = source
+                case Action.COMPUTE:
+                    typed = zip(step.operands, operand_types(step.opcode), strict=True)
+                    operands = [values[each].convert("bitcast", VECTOR_TYPES[dtype]) for each, dtype in typed]
+                    values[step.register] = evaluate(step.opcode, operands).as_int()
+                case Action.STORE:
+                    (source + vector * VECTOR_BYTES).store(values[step.register], mask)
