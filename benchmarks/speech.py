@@ -41,7 +41,7 @@ from hydra_node import Client, Config, JobRequest
 from hydra_node.datasets import audio
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
-from hydra_node.evaluation.word_error import word_error
+from hydra_node.evaluation.transcripts import word_error
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models

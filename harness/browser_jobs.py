@@ -20,7 +20,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX, classification_loss
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface.tasks.generation import language_loss
 from hydra_node.models.huggingface.tasks.labeling import TextClassification
 from hydra_node.models.huggingface.tasks.text import PADDING
 from hydra_node.models.memory_plan import Budget
@@ -73,7 +73,7 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
     buckets = (length // 2, length)
     if recipe.task is Task.CAUSAL_LM:
         feeds = [tokens, tokens.replace(name="label", padding=IGNORE_INDEX)]
-        loss = partial(LanguageModeling.loss, for_phones=True)
+        loss = partial(language_loss, for_phones=True)
         return _program(folder, module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
     feeds = [tokens, _LABEL]
     return _program(folder, module, TextClassification.loss, feeds, micro_batch=micro_batch, buckets=buckets)

@@ -18,10 +18,11 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.draft import IGNORE_INDEX, classification_loss
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface.tasks.generation import language_loss
 from hydra_node.models.huggingface.tasks.labeling import TextClassification
-from hydra_node.models.huggingface.tasks.speech import encode_sound, transcript_loss
+from hydra_node.models.huggingface.tasks.speech import transcript_loss
 from hydra_node.models.huggingface.tasks.text import PADDING
+from hydra_node.models.huggingface.tasks.whisper import encode_sound
 from hydra_node.models.recipe import Task, TransformersRecipe
 
 PAGE = Path(__file__).parents[1] / "docs/reference/models.md"
@@ -201,7 +202,7 @@ def batch(task: Task) -> dict[str, Tensor]:
     is_token = torch.arange(max(LENGTHS)) < torch.tensor(LENGTHS)[:, None]
     labels = tokens.where(is_token, IGNORE_INDEX) if task.generates else classes
     if task is Task.TRANSCRIPTION:
-        return {"input": 255 * torch.rand(len(LENGTHS), SIDE, SIDE, generator=generator), "label": labels}
+        return {"input": torch.rand(len(LENGTHS), SIDE, SIDE, generator=generator), "label": labels}
     return {"input": tokens.where(is_token, PADDING), "label": labels}
 
 
@@ -215,7 +216,7 @@ def _image_loss(model: Any, samples: tracing.Batch) -> dict[str, Tensor]:
 
 
 LOSSES: dict[Task, tracing.Loss] = {
-    Task.CAUSAL_LM: LanguageModeling.loss,
+    Task.CAUSAL_LM: language_loss,
     Task.TEXT_CLASSIFICATION: TextClassification.loss,
     Task.TRANSCRIPTION: _speech_loss,
     Task.IMAGE_CLASSIFICATION: _image_loss,

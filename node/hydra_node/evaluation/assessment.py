@@ -9,9 +9,10 @@ With few rows or many disagreements, only a clear win does that.
 
 from collections.abc import Sequence
 
-from hydra_node.evaluation import statistics
+from hydra_node.evaluation import groups, statistics
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict, gives_one_answer
-from hydra_node.evaluation.results import Assessment, Example, Validation
+from hydra_node.evaluation.results import Assessment, Baseline, Example, Slice, Validation
+from hydra_node.evaluation.slices import score_slices
 
 TOLERATED_LOSS = 0.02
 """How much worse than the free model an exported model may really be: in accuracy, or as a share of an error."""
@@ -38,9 +39,14 @@ def assess(
     Returns:
         None if no row could be scored.
     """
-    pairs = [(ours, theirs) for ours, theirs in zip(trained, reference, strict=True) if ours.size and theirs.size]
-    if not pairs:
+    scored = [row for row, pair in enumerate(zip(trained, reference, strict=True)) if all(each.size for each in pair)]
+    if not scored:
         return None
+    pairs = [(trained[row], reference[row]) for row in scored]
+    variance_factor = validation.design_effect * statistics.SELECTION_VARIANCE
+    voices = []
+    if metric is Metric.CHARACTER_ERROR:
+        voices = _score_voices(validation.speaker_names, scored, trained, reference, variance_factor)
     trained = [ours for ours, _ in pairs]
     reference = [theirs for _, theirs in pairs]
     has_failed = metric is not Metric.BITS_PER_BYTE and gives_one_answer([*trained, *further])
@@ -53,13 +59,12 @@ def assess(
     elif baseline.has_failed != has_failed:
         prefers_baseline = has_failed
     else:
-        prefers_baseline = not is_at_least_as_good(metric, change)
+        prefers_baseline = not is_at_least_as_good(metric, change, _gain_from_refitting(baseline, len(pairs)))
 
     examples = []
-    if metric in (Metric.BITS_PER_BYTE, Metric.WORD_ERROR):
+    if metric in (Metric.BITS_PER_BYTE, Metric.CHARACTER_ERROR):
         written = [(ours, theirs) for ours, theirs in pairs[:EXAMPLES] if ours.truth]
         examples = [Example(ours.prompt, ours.truth, theirs.answer, ours.answer) for ours, theirs in written]
-    variance_factor = validation.design_effect * statistics.SELECTION_VARIANCE
     score = statistics.estimate(metric, trained, variance_factor=variance_factor)
     exports_baseline = prefers_baseline and validation.may_export_baseline
     return Assessment(
@@ -71,9 +76,25 @@ def assess(
         prefers_baseline=prefers_baseline,
         exports_baseline=exports_baseline,
         speakers=validation.speakers,
+        voices=voices,
         caveats=_find_caveats(validation, trained, baseline.score if baseline and exports_baseline else score),
         examples=examples,
     )
+
+
+def _score_voices(
+    names: Sequence[str],
+    rows: Sequence[int],
+    trained: Sequence[Prediction],
+    reference: Sequence[Prediction],
+    variance_factor: float,
+) -> list[Slice]:
+    """Return `Assessment.voices` for the scored `rows`, given the name of each held-out row's speaker."""
+    parts = groups.divide(rows, (), [groups.by_name("speaker", names)] if any(names) else [])
+    overall, *speakers = score_slices(
+        Metric.CHARACTER_ERROR, parts, trained, reference, variance_factor=variance_factor
+    )
+    return [overall, *sorted(speakers, key=lambda each: -each.score.value)]
 
 
 def _find_caveats(validation: Validation, trained: Sequence[Prediction], exported: Estimate) -> list[str]:
@@ -94,10 +115,24 @@ def _find_caveats(validation: Validation, trained: Sequence[Prediction], exporte
     return caveats
 
 
-def is_at_least_as_good(metric: Metric, change: Change) -> bool:
-    """Return whether a model scores at least as well as its reference, and is shown not to be noticeably worse."""
+def _gain_from_refitting(baseline: Baseline, held_out: int) -> float:
+    """Estimate how much accuracy the exported free model gains from being fitted on the `held_out` rows too.
+
+    The comparison is with a free model that has not seen those rows, but the user would get one that has. A
+    classifier's error falls with about the square root of its rows, so a tenth more of them removes a twentieth of it.
+    """
+    if baseline.metric is not Metric.ACCURACY or not baseline.fitted_rows:
+        return 0.0
+    return (1 - baseline.score.value) * min(1, held_out / baseline.fitted_rows) / 2
+
+
+def is_at_least_as_good(metric: Metric, change: Change, handicap: float = 0.0) -> bool:
+    """Return whether a model scores at least as well as its reference, and is shown not to be noticeably worse.
+
+    Unless the model wins clearly, the reference counts as better by `handicap` than it has scored.
+    """
     if change.verdict is Verdict.BETTER:
         return True
-    gain = metric.sign * change.difference
+    gain = metric.sign * change.difference - handicap
     tolerance = TOLERATED_LOSS if metric is Metric.ACCURACY else TOLERATED_LOSS * change.reference.value
     return gain >= 0 and change.margin is not None and gain - change.margin >= -tolerance

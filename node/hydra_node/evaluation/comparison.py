@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
-from msgspec.structs import replace
 from sklearn.metrics import confusion_matrix
 
 from hydra_node.datasets import sharded
@@ -18,7 +17,8 @@ from hydra_node.evaluation.groups import Members
 from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
-from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome, Slice
+from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome
+from hydra_node.evaluation.slices import score_slices
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
@@ -119,39 +119,6 @@ def _require_one_task(
 def _run(contender: Contender, recipe: KnownRecipe, rows: HoldoutRows) -> _Run:
     classes = next((column.names for column in rows.columns.values() if column.role == "label"), ())
     return _Run(contender, metric_of(recipe), rows, predict(contender.folder, recipe, rows, classes=classes))
-
-
-def score_slices(
-    metric: Metric,
-    parts: Sequence[Members],
-    predictions: Sequence[Prediction],
-    reference: Sequence[Prediction] = (),
-    *,
-    variance_factor: float = 1.0,
-) -> list[Slice]:
-    """Return the score of each part, of which the first has all rows, with its change from any `reference`."""
-
-    def within(part: Members, scored: Sequence[Prediction]) -> list[Prediction]:
-        return [scored[row] for row in part.rows]
-
-    slices = [
-        Slice(
-            each.name,
-            each.kind,
-            len(each.rows),
-            statistics.estimate(metric, within(each, predictions), variance_factor=variance_factor),
-        )
-        for each in parts
-    ]
-    if not reference:
-        return slices
-    overall, *changes = (
-        statistics.compare(metric, within(part, predictions), within(part, reference), variance_factor=variance_factor)
-        for part in parts
-    )
-    # The comparison on all rows is the one question that was asked beforehand, so the groups must not dilute it.
-    changes = [overall, *(statistics.control_false_discoveries(metric, changes) if changes else ())]
-    return [replace(each, change=change) for each, change in zip(slices, changes, strict=True)]
 
 
 def _find_warnings(run: _Run, scored_rows: int) -> list[str]:

@@ -10,6 +10,7 @@ from typing import Any, Literal, NamedTuple
 import numpy as np
 
 from hydra_node.datasets import dates
+from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import MAX_UNBINNED, MISSING_GROUP, Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import values
@@ -43,6 +44,8 @@ def by_name(column: str, cells: Sequence[str]) -> list[Group]:
 
 def by_column(column: Column, cells: Sequence[Any]) -> list[Group]:
     """Return the group of each date, number or text. Raises InvalidDataError for too many different texts."""
+    if speaker_columns([column.name]):  # however many there are, and even if they are numbered
+        return by_name(column.name, list(map(values.to_name, cells)))
     if column.date:
         return _by_number(column, [None if seconds is None else seconds // dates.DAY for seconds in cells])
     if column.kind == "number":

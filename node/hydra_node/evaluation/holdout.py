@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import Column, DateOrder, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
 from hydra_node.datasets.features import lacks_gaps
@@ -124,7 +125,13 @@ class HoldoutRows:
         return (row for place, row in self.table.rows(self.columns) if place in places)
 
     def groupings(self, group_by: Sequence[str]) -> list[list[Group]]:
-        """Return each row's group, for each column to group by. Raises InvalidDataError."""
+        """Return each row's group, for each column to group by. Speech is by default grouped by its speakers.
+
+        Raises:
+            InvalidDataError: A column is missing or unsuitable.
+        """
+        if not group_by and any(column.kind == "audio" for column in self.trained):
+            group_by = speaker_columns(name for name, each in self.table.profiles.items() if each.scalars)[:1]
         # Classes are reported anyway.
         skipped = [name for name, column in self.columns.items() if column.role == "label" and self.classes]
         columns = {name: self._group_column(name) for name in group_by if name not in skipped}

@@ -18,8 +18,10 @@ class Metric(StrEnum):
     """For regression, in the unit of the label."""
     BITS_PER_BYTE = "bits per byte"
     """For language models. Unlike the loss per token, it can be compared between models with different tokenizers."""
+    CHARACTER_ERROR = "character error"
+    """For transcription: the substituted, missing and inserted characters for each one of the true transcripts."""
     WORD_ERROR = "word error"
-    """For transcription: the substituted, missing and inserted words for each word that was said."""
+    """The same for words. It is reported too, but decides nothing: with long words, it stays high until late."""
     LOSS = "loss"
     """The training objective, which stands in for the task's metric where that is too costly or unknown."""
 
@@ -31,7 +33,7 @@ class Metric(StrEnum):
     @property
     def is_percentage(self) -> bool:
         """Whether people read the metric in percent."""
-        return self in (Metric.ACCURACY, Metric.WORD_ERROR)
+        return self in (Metric.ACCURACY, Metric.CHARACTER_ERROR, Metric.WORD_ERROR)
 
     def format_value(self, value: float) -> str:
         """Format a value of the metric for display, such as `84.2%`."""
@@ -48,8 +50,8 @@ class Prediction(NamedTuple):
     Attributes:
         total: The row's part of the metric's numerator: 1 for a correct class, the squared error of a number, the bits
             of a text, or the errors in a transcript.
-        size: The row's part of the denominator: 1, the bytes of a text, or the words of a transcript. A row of size 0
-            could not be scored, for example because it is empty.
+        size: The row's part of the denominator: 1, the bytes of a text, or the characters of a transcript. A row of
+            size 0 could not be scored, for example because it is empty.
         answer: The model's class, number or text. A language model writes a text for only a few rows.
         truth: The answer that the row itself has.
         prompt: What a language model has read before it wrote its `answer`.

@@ -6,9 +6,9 @@ from typing import NamedTuple
 import tomlkit
 
 from hydra_node.datasets.exporting import markdown_cell
-from hydra_node.evaluation.metrics import Verdict
+from hydra_node.evaluation.metrics import Metric, Verdict
 from hydra_node.evaluation.results import MIN_ROWS, Outcome, Slice, SliceKind
-from hydra_node.evaluation.validation_text import ONE_ANSWER
+from hydra_node.evaluation.validation_text import ONE_ANSWER, describe_speech
 from hydra_node.system import terminal
 
 _LISTED = {SliceKind.CLASS: 100, SliceKind.GROUP: 100, SliceKind.SUBGROUP: 40}
@@ -51,6 +51,8 @@ def campaign_options(outcome: Outcome) -> str:
 def headline(outcome: Outcome) -> str:
     """Return the overall score and any warnings."""
     overall = f"{outcome.model} on {outcome.test}: {outcome.metric} {outcome.overall.score.format(outcome.metric)}"
+    if outcome.overall.words:
+        overall = f"{outcome.model} on {outcome.test}: {describe_speech(outcome.overall.score, outcome.overall.words)}"
     if outcome.has_failed:
         overall += f"\nFAILED: {outcome.model} {ONE_ANSWER}"
     return "\n".join([overall, *(f"warning: {each}" for each in outcome.warnings)])
@@ -94,6 +96,8 @@ def _findings(outcome: Outcome) -> list[str]:
                 f"worst {kind} with {MIN_ROWS}+ rows: {large[0].name}: {large[0].score.format(outcome.metric)}"
             )
     change = outcome.overall.change
+    if change and outcome.overall.reference_words:
+        lines.append(f"{outcome.reference}: {describe_speech(change.reference, outcome.overall.reference_words)}")
     if change:
         lines.append(f"all rows, compared with {outcome.reference}: {change.format(outcome.metric)}, {change.verdict}")
     if change and outcome.slices:
@@ -117,11 +121,18 @@ def _cells(outcome: Outcome, section: Section) -> list[list[str]]:
     """Return the header and the rows of a table."""
     metric = outcome.metric
     header = [section.kind, "rows", metric, "95% interval"]
+    if outcome.overall.words:
+        header += [Metric.WORD_ERROR, "95% interval", "loops"]
     if outcome.reference:
         header += [outcome.reference, "change", "verdict"]
+    if outcome.overall.reference_words:
+        header.append(f"its {Metric.WORD_ERROR}")
     table = [header]
     for each in section.slices:
         row = [each.name, f"{each.rows:,}", metric.format_value(each.score.value), each.score.format_interval(metric)]
+        if each.words:
+            words = each.words
+            row += [metric.format_value(words.error.value), words.error.format_interval(metric), f"{words.loops:,}"]
         if each.change:
             change = each.change
             row += [
@@ -129,6 +140,8 @@ def _cells(outcome: Outcome, section: Section) -> list[list[str]]:
                 metric.format_difference(change.difference),
                 change.verdict,
             ]
+        if each.reference_words:
+            row.append(metric.format_value(each.reference_words.error.value))
         table.append(row)
     if section.omitted:
         table.append([f"and {section.omitted:,} more (see --json)", *[""] * (len(header) - 1)])

@@ -13,10 +13,11 @@ import torch
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.metrics import UNSCORED, Metric, Prediction, predict_label
-from hydra_node.evaluation.word_error import count_errors
+from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.exported.free_model import MAX_NGRAM_CHARACTERS, FreeMethod, FreeModel
@@ -39,7 +40,7 @@ def metric_of(recipe: KnownRecipe) -> Metric:
     if isinstance(recipe, NetworkRecipe):
         return Metric.RMSE if recipe.output_scaling else Metric.ACCURACY
     if recipe.task is Task.TRANSCRIPTION:
-        return Metric.WORD_ERROR
+        return Metric.CHARACTER_ERROR
     return Metric.BITS_PER_BYTE if recipe.task.generates else Metric.ACCURACY
 
 
@@ -140,16 +141,18 @@ def _run_transformers(
 
 def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iterable[Row]) -> Iterator[Prediction]:
     """Score what the model writes by itself. Its loss, given the true earlier words, would hide that it rambles."""
+    from hydra_node.models.exported.recognizer import transcribe
     from hydra_node.models.huggingface.tasks import whisper
 
     [recording] = with_role(recipe.columns, "input")
     [transcript] = with_role(recipe.columns, "completion")
-    transcribe = whisper.transcriber(model, folder)
-    for row in rows:
-        said = row[transcript.name]
-        written = transcribe(row[recording.name])
-        errors, words = count_errors(said, written)
-        yield Prediction(errors, words, written, said)
+    processor = whisper.load_processor(model, folder)
+    remaining = iter(rows)
+    while batch := list(islice(remaining, _BATCH_ROWS)):
+        sounds = [audio.to_waveform(row[recording.name]) for row in batch]
+        for row, written in zip(batch, transcribe(model.float(), processor, sounds), strict=True):
+            said = row[transcript.name] or ""
+            yield Prediction(*count_character_errors(said, written), written, said)
 
 
 @dataclass(frozen=True)

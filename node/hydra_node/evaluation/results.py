@@ -44,6 +44,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
         design_effect: How many times copies among these rows multiply the variance of a score.
         share: The sponsor's `validation_split`, or None for the default.
         speakers: For speech, the number of speakers of whom the job trains on no recording.
+        speaker_names: For speech, the speaker of each of `rows`, or "" where that is unknown.
         caveat: What limits the meaning of a score on these rows, as a clause for the sponsor. Usually empty.
         baseline: The best free model, if the task has one.
         baseline_predictions: The free model's prediction for each of `rows`, from a fit that has not seen them.
@@ -57,6 +58,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
     design_effect: float = 1.0
     share: float | None = None
     speakers: int = 0
+    speaker_names: tuple[str, ...] = ()
     caveat: str = ""
     baseline: Baseline | None = None
     baseline_predictions: tuple[Prediction, ...] = ()
@@ -73,6 +75,38 @@ class Example(msgspec.Struct, frozen=True):
     trained: str
 
 
+class SliceKind(StrEnum):
+    """What the rows of a slice share. A subgroup is a class within a group, or the intersection of groups."""
+
+    ALL = auto()
+    CLASS = auto()
+    GROUP = auto()
+    SUBGROUP = auto()
+
+
+class WordScore(msgspec.Struct, frozen=True):
+    """A speech model's word `error` on some clips, and the number of them on which it `loops`: it repeats itself."""
+
+    error: Estimate
+    loops: int
+
+
+class Slice(msgspec.Struct, frozen=True):
+    """The score on the test rows that meet some conditions, such as "sex=Female, income=high".
+
+    For speech, the `score` is the character error. `words` has further results of the same model, and `reference_words`
+    those of the model that `change` compares it with.
+    """
+
+    name: str
+    kind: SliceKind
+    rows: int
+    score: Estimate
+    change: Change | None = None
+    words: WordScore | None = None
+    reference_words: WordScore | None = None
+
+
 class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     """How a trained model compares with what is free, on the rows that its job has held out.
 
@@ -85,6 +119,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
         prefers_baseline: Whether the free or the untrained model is the safer choice of the two.
         exports_baseline: Whether the export holds that model. It does not if the sponsor has named a model.
         speakers: For speech, the number of held-out speakers.
+        voices: For speech, the results on all held-out clips, followed by those of each speaker, the weakest first.
         caveats: What limits the meaning of these scores, as clauses for the sponsor.
         examples: A few texts that both models have written. They quote the data, so no export contains them.
     """
@@ -97,27 +132,9 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     prefers_baseline: bool = False
     exports_baseline: bool = False
     speakers: int = 0
+    voices: list[Slice] = []
     caveats: list[str] = []
     examples: list[Example] = []
-
-
-class SliceKind(StrEnum):
-    """What the rows of a slice share. A subgroup is a class within a group, or the intersection of groups."""
-
-    ALL = auto()
-    CLASS = auto()
-    GROUP = auto()
-    SUBGROUP = auto()
-
-
-class Slice(msgspec.Struct, frozen=True):
-    """The score on the test rows that meet some conditions, such as "sex=Female, income=high"."""
-
-    name: str
-    kind: SliceKind
-    rows: int
-    score: Estimate
-    change: Change | None = None
 
 
 class Confusion(msgspec.Struct, frozen=True):
@@ -136,7 +153,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         is_baseline: Whether the model is a job's free or untrained model, instead of its trained one.
         reference: The name of the model with which this one was compared on the same rows, or "".
         test: The name of the test set, without its folder.
-        metric: "accuracy", "root mean squared error", "bits per byte" or "word error".
+        metric: "accuracy", "root mean squared error", "bits per byte" or "character error".
         overall: The score on all rows.
         slices: The score of each class, group and subgroup, the weakest first. Each has a `name`, a `kind`, its number
             of `rows`, a `score` with `value`, `low` and `high`, and any `change` with `difference` and `verdict`.

@@ -1,8 +1,8 @@
 """A job's baseline, validation curve and assessment in words, for the terminal, the model card and the dashboard."""
 
 from hydra_node.evaluation.curve import PATIENCE, Criterion, CurvePoint, ValidationCurve
-from hydra_node.evaluation.metrics import Metric, Verdict
-from hydra_node.evaluation.results import Assessment, Baseline
+from hydra_node.evaluation.metrics import Estimate, Metric, Verdict
+from hydra_node.evaluation.results import Assessment, Baseline, Slice, WordScore
 from hydra_node.events import Validated
 from hydra_node.models.sample_text import shorten
 from hydra_node.system.terminal import pluralize
@@ -10,6 +10,8 @@ from hydra_node.system.terminal import pluralize
 NO_IMPROVEMENT = f"because {PATIENCE} checkpoints in a row brought no improvement"
 ONE_ANSWER = "gives the same answer for every row"
 _EXAMPLE_CHARACTERS = 160
+_NAME_CHARACTERS = 40
+_LISTED_SPEAKERS = 10
 _VERDICTS = {
     Verdict.BETTER: "is better than",
     Verdict.WORSE: "is worse than",
@@ -89,9 +91,36 @@ def describe_assessment(assessment: Assessment) -> list[str]:
     lines = [conclude(assessment), f"trained model: {metric} {assessment.trained.format(metric)}{voices}"]
     reference = "free" if baseline else "untrained"
     lines.append(f"{reference} model on the same rows: {metric} {metric.format_value(change.reference.value)}")
+    if assessment.voices:
+        lines[1:] = _describe_voices(assessment.voices, voices)
     if baseline:
         lines.append(f"free model, cross-validated: {describe_baseline(baseline)}")
     return lines + [f"warning: {each}" for each in assessment.caveats]
+
+
+def describe_speech(characters: Estimate, words: WordScore | None) -> str:
+    """Return a speech model's character and word error with their intervals, and on how many clips it has looped."""
+    assert words is not None
+    errors = {Metric.CHARACTER_ERROR: characters, Metric.WORD_ERROR: words.error}
+    texts = [
+        f"{metric} {metric.format_value(each.value)} ({each.format_interval(metric)})"
+        for metric, each in errors.items()
+    ]
+    return f"{', '.join(texts)}; it repeats itself on {words.loops:,} of {pluralize(characters.rows, 'clip')}"
+
+
+def _describe_voices(voices: list[Slice], origin: str) -> list[str]:
+    """Return a line for each model on all clips, which are of this `origin`, and then on those of each speaker."""
+    lines = []
+    listed = voices[: 1 + _LISTED_SPEAKERS] if len(voices) > 2 else voices[:1]  # one speaker's clips are all clips
+    for part in listed:
+        assert part.change is not None
+        name, clips = ("", origin) if part is voices[0] else (f"{shorten(part.name, _NAME_CHARACTERS)}, ", "")
+        lines.append(f"{name}trained model: {describe_speech(part.score, part.words)}{clips}")
+        lines.append(f"{name}untrained model: {describe_speech(part.change.reference, part.reference_words)}")
+    if len(voices) > 1 + _LISTED_SPEAKERS:
+        lines.append(f"metrics.json has {pluralize(len(voices) - len(listed), 'further speaker')} with fewer errors")
+    return lines
 
 
 def conclude(assessment: Assessment) -> str:

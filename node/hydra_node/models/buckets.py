@@ -41,6 +41,8 @@ MAX_TOKENS_PER_OVERHEAD = 8
 MAX_DEFAULT_ROWS = 16
 LARGE_SAMPLE_VALUES = 10_000  # such as a photo
 LARGE_SAMPLE_ROWS = 8
+VALUES_PER_TOKEN = 3 * 14 * 14  # a patch of a photo
+AMPLE_TOKENS_PER_OVERHEAD = 16
 
 
 def overhead_tokens(module: nn.Module, machine_bytes: float) -> int:
@@ -83,6 +85,15 @@ def worthwhile_saving(module: nn.Module, lengths: Counter[int], samples: float) 
     return min(AMPLE_BUCKET_SAVING, max(MIN_BUCKET_SAVING, preparing / training))
 
 
+def worthwhile_rows(feeds: Sequence[Feed], overhead: int) -> int:
+    """Return the samples of a fixed shape beside which the `overhead` of a micro-batch, in tokens, hardly counts.
+
+    More would only push a layer's activations out of the processor's cache, and leave fewer micro-batches for threads.
+    """
+    tokens = sum(math.prod(feed.shape) for feed in feeds) / VALUES_PER_TOKEN
+    return math.ceil(AMPLE_TOKENS_PER_OVERHEAD * overhead / tokens)
+
+
 def fixed_shape_bucket(
     feeds: Sequence[Feed], share: float, rows: int | None = None, row_limit: int = MAX_MICRO_BATCH
 ) -> Bucket:
@@ -111,7 +122,6 @@ def choose_buckets(
     min_saving: float = MIN_BUCKET_SAVING,
     max_rows: int | None = None,
     row_limit: int = MAX_MICRO_BATCH,
-    fixed_tokens: int = 0,
 ) -> list[Bucket]:
     """Choose the buckets in which simulated local batches cost the least.
 
@@ -125,13 +135,12 @@ def choose_buckets(
         min_saving: The result of `worthwhile_saving`.
         max_rows: The most samples in a micro-batch. By default, its tokens are limited instead.
         row_limit: A further limit on that default.
-        fixed_tokens: What each sample costs besides its length, in tokens.
 
     Returns:
         The buckets in ascending order of length, of which the last holds the longest sample.
     """
     batches = _local_batches(lengths, share)
-    candidates = _candidates(lengths, min(batches.shape[1], max_rows or row_limit), overhead, max_rows, fixed_tokens)
+    candidates = _candidates(lengths, min(batches.shape[1], max_rows or row_limit), overhead, max_rows)
     longest = max(lengths)
 
     def with_best_addition(others: Sequence[Bucket]) -> tuple[list[Bucket], float]:
@@ -182,17 +191,14 @@ def _local_batches(lengths: Counter[int], share: float) -> Indices:
     return batches
 
 
-def _candidates(
-    lengths: Counter[int], largest_batch: int, overhead: int, max_rows: int | None, fixed_tokens: int
-) -> list[Bucket]:
+def _candidates(lengths: Counter[int], largest_batch: int, overhead: int, max_rows: int | None) -> list[Bucket]:
     longest = max(lengths)
     max_tokens = max(MAX_TOKENS, MAX_TOKENS_PER_OVERHEAD * overhead)
     candidates = []
     for length in sorted({min(longest, _round_up(max(MIN_LENGTH, each), step=4, digits=4)) for each in lengths}):
-        tokens = length + fixed_tokens
-        limit = min(max_rows or max(1, max_tokens // tokens), largest_batch, MAX_MICRO_BATCH)
+        limit = min(max_rows or max(1, max_tokens // length), largest_batch, MAX_MICRO_BATCH)
         for rows in sorted({min(limit, _round_up(each, step=1, digits=3)) for each in range(1, limit + 1)}):
-            candidates.append(Bucket(length=length, rows=rows, cost=rows * tokens + overhead))
+            candidates.append(Bucket(length=length, rows=rows, cost=rows * length + overhead))
     return candidates
 
 

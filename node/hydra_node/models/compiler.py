@@ -48,7 +48,7 @@ def draft_model(
     start = find_network(model)
     if start or model in tuple(SmallModel):
         network = start.recipe.network if start else SmallModel(model)
-        options.reject_changed(f"--model {network}", "target_language", "max_seconds")
+        options.reject_changed(f"--model {network}", "target_language")
         drafted = builtin.draft(ipfs, network, data, options, note, start=start)
         if start:  # named like a pretrained model's folder, without its path
             folder = Path(model).expanduser().resolve()
@@ -122,9 +122,10 @@ def compile_draft(
 
 def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> list[Bucket]:
     row_limit = phones.max_rows(share) if options.browsers else MAX_MICRO_BATCH
-    if not drafted.lengths:
-        return [buckets.fixed_shape_bucket(drafted.feeds, share, options.micro_batch, row_limit)]
     overhead = buckets.overhead_tokens(drafted.module, options.memory * 1e9)
+    if not drafted.lengths:
+        row_limit = min(row_limit, buckets.worthwhile_rows(drafted.feeds, overhead))
+        return [buckets.fixed_shape_bucket(drafted.feeds, share, options.micro_batch, row_limit)]
     if options.browsers:
         overhead = max(overhead, phones.OVERHEAD_TOKENS)
     affordable = buckets.affordable_buckets(drafted.module)
@@ -134,14 +135,13 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
         overhead=overhead,
         max_buckets=affordable,
         min_saving=buckets.worthwhile_saving(drafted.module, drafted.lengths, share * drafted.schedule["steps"]),
-        max_rows=options.micro_batch,
+        max_rows=1 if drafted.reads_padding else options.micro_batch,
         row_limit=row_limit,
-        fixed_tokens=drafted.fixed_tokens,
     )
     comparable_tokens = affordable_tokens(drafted)
     if all(bucket.rows * bucket.length > comparable_tokens for bucket in chosen):
         length = int(min(comparable_tokens, chosen[0].length - 1))
-        chosen.insert(0, Bucket(length=length, rows=1, cost=length + drafted.fixed_tokens + overhead))
+        chosen.insert(0, Bucket(length=length, rows=1, cost=length + overhead))
     return chosen
 
 

@@ -27,6 +27,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.models.recipe import Recipe, TransformersRecipe
+from hydra_node.models.speech_sizes import ModelSize
 from hydra_node.models.splitting import Split
 
 IGNORE_INDEX = -100
@@ -63,7 +64,8 @@ class Draft:
         provenance: The fields of the spec's `provenance`.
         recipe: How export rebuilds the model.
         lengths: The number of samples of each length; empty without sequences.
-        fixed_tokens: How many tokens take as long as the part of a sample that has a fixed shape, such as its sound.
+        reads_padding: Whether the model hears a sample's padding by design, as Whisper does. Each sample is then a
+            micro-batch of its own, so that its own length selects its bucket, and its neighbors do not change its loss.
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that export needs, such as a config and a tokenizer, by name.
@@ -71,6 +73,7 @@ class Draft:
         sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         split: Which of the sponsor's rows are held out. Its `validation` has only the rows that the job scores.
         embeddings: What a pretrained classifier computes for some of the sponsor's rows before it is trained.
+        other_sizes: For speech, what the job would take with each usual size of the model.
     """
 
     module: nn.Module
@@ -81,13 +84,14 @@ class Draft:
     provenance: Mapping[str, Any]
     recipe: Recipe
     lengths: Counter[int] = field(default_factory=Counter)
-    fixed_tokens: int = 0
+    reads_padding: bool = False
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
     max_lr: float = 0.0
     sample: str = ""
     split: Split | None = None
     embeddings: FrozenEmbeddings | None = None
+    other_sizes: Sequence[ModelSize] = ()
 
 
 @contextlib.contextmanager
@@ -135,7 +139,8 @@ def store_samples(
         for sample in chain([first], samples):
             if sequences:
                 lengths[max(len(sample[name]) for name in sequences)] += 1
-            yield sample | {feed.name: np.atleast_1d(sample[feed.name]) for feed in feeds}
+            shaped = {feed.name: np.atleast_1d(sample[feed.name]) for feed in feeds}
+            yield sample | shaped | {name: np.ravel(sample[name]) for name in sequences}
 
     return sharded.write(ipfs, list(columns.values()), rows(), license_name=license_name), lengths
 

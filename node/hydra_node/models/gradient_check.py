@@ -107,7 +107,8 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
         if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task is Task.CAUSAL_LM:
             _check_causal(comparison, program)
         comparison.check_graphs(graphs, parts, trainable, frozen)
-        reads_padding = _check_splitting(comparison, drafted, program, samples)
+        # Nothing is divided if each sample is a micro-batch of its own.
+        reads_padding = not drafted.reads_padding and _check_splitting(comparison, drafted, program, samples)
     if not learns:  # last, because the comparison may know the cause
         raise InvalidRequestError(
             f"the gradient of the first {CANDIDATES} samples is zero, so the job would learn nothing",
@@ -142,13 +143,14 @@ def _affordable_part(drafted: Draft, program: Program, train: SampleSource) -> t
         samples = train.take(indices)
         assert samples.lengths is not None
         # The labels of a conversation look like padding until its first response, so keep the part around that.
-        first_values = [np.argmax(samples.tensors[feed.name] != feed.padding, axis=1) for feed in sequences]
+        scalars = [feed for feed in sequences if not feed.shape]
+        first_values = [np.argmax(samples.tensors[feed.name] != feed.padding, axis=1) for feed in scalars]
         starts = np.maximum(np.max(first_values, axis=0) - length // 2, 0)
         tensors = dict(samples.tensors)
         for feed in sequences:
             rows = [row[start:] for row, start in zip(tensors[feed.name], starts, strict=True)]
             tensors[feed.name] = feed.pad(rows, length)
-        return Samples(tensors, samples.keys, np.minimum(samples.lengths - starts, length))
+        return Samples(tensors, samples.keys, np.minimum(samples.lengths, length))
 
     return program, LazySamples(len(train), take)
 

@@ -51,8 +51,6 @@ class TrainingOptions(Options):
     """Freeze everything but the model's head."""
     max_length: Annotated[int | None, Meta(ge=4)] = None
     """Maximum tokens per sample."""
-    max_seconds: Annotated[int | None, Meta(ge=1, le=30)] = None
-    """Seconds of sound that a speech model reads at a time. Default: a little more than the longest clips."""
     target_language: str | None = None
     """The language in which Whisper writes, by its code, such as sw."""
     memory: Annotated[float, Meta(gt=0)] = DEFAULT_MEMORY

@@ -52,6 +52,7 @@ class Split:
         validation: The indices of the held-out rows, ordered by key, so that the first ones are a random sample.
         caveat: What limits the meaning of a validation score, as a clause for the sponsor. Usually empty.
         speakers: For speech, the number of speakers of whom no recording is trained on.
+        speaker_names: For speech, the speaker of each row of the dataset, or "" where that is unknown.
     """
 
     keys: Keys
@@ -59,6 +60,7 @@ class Split:
     validation: Indices
     caveat: str = ""
     speakers: int = 0
+    speaker_names: Sequence[str] = ()
 
 
 def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
@@ -72,7 +74,9 @@ def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
         InvalidRequestError: A `share` is given, but all rows have the same input.
     """
     if any(column.kind == "audio" for column in with_role(data.columns, "input")):
-        return _split_speech(data, share)
+        clips, sentences, names = _read_speech(data)
+        speakers = np.array([_hash(_fold(name)) for name in names], np.uint64)
+        return replace(_split_speech(clips, sentences, speakers, share), speaker_names=names)
     inputs = [column for column in data.columns if column.role in ("input", "prompt")]
     # A pretrained model reads only the texts or photos, so rows that differ in nothing else are copies to it.
     media = [column for column in inputs if column.kind in ("text", "messages", "image")]
@@ -152,9 +156,8 @@ def _hold_out_by_count(keys: Keys, wanted: int, *, is_required: bool) -> NDArray
     return np.isin(keys, np.array(chosen, np.uint64))
 
 
-def _split_speech(data: sharded.DatasetReader, share: float | None) -> Split:
+def _split_speech(clips: Keys, sentences: Keys, speakers: Keys, share: float | None) -> Split:
     """Hold out other speakers if there are enough, and other sentences unless those are a closed set."""
-    clips, sentences, speakers = _speech_keys(data)
     is_closed_set = len(np.unique(sentences)) < min(MIN_SENTENCES, len(sentences) / 2)
     by_text = split_by_keys(clips if is_closed_set else sentences, share)
     caveats = ["the few different sentences were also trained on"] * is_closed_set
@@ -178,18 +181,20 @@ def _split_speech(data: sharded.DatasetReader, share: float | None) -> Split:
     return replace(by_text, caveat="; ".join(filter(None, caveats)))
 
 
-def _speech_keys(data: sharded.DatasetReader) -> tuple[Keys, Keys, Keys]:
-    """Return the keys of each row's recording, sentence and speaker. Unknown speakers count as one."""
+def _read_speech(data: sharded.DatasetReader) -> tuple[Keys, Keys, list[str]]:
+    """Return the keys of each row's recording and sentence, and its speaker's name. Unknown speakers count as one."""
     recordings = with_role(data.columns, "input")
     transcripts = with_role(data.columns, "completion")
     named = [column for column in data.columns if column.name in speaker_columns(each.name for each in data.columns)]
     keys = []
+    names = []
     for row, contributor in zip(data, data.contributors(), strict=False):
         speaker = name_of(named[0], row[named[0].name]) if named else ""
         words = [_without_punctuation(str(row[column.name] or "")) for column in transcripts]
-        keys.append((_input_key(recordings, row), _hash(*map(_fold, words)), _hash(_fold(speaker or contributor))))
-    clips, sentences, speakers = np.array(keys, np.uint64).T
-    return clips, sentences, speakers
+        keys.append((_input_key(recordings, row), _hash(*map(_fold, words))))
+        names.append(speaker or contributor)
+    clips, sentences = np.array(keys, np.uint64).T
+    return clips, sentences, names
 
 
 def _input_key(columns: Sequence[Column], row: Row) -> int:

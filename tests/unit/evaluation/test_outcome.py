@@ -7,10 +7,11 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.evaluation import groups, outcome_text, wanted
-from hydra_node.evaluation.comparison import count_confusions, score_slices
+from hydra_node.evaluation.comparison import count_confusions
 from hydra_node.evaluation.holdout import HoldoutRows
 from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict
 from hydra_node.evaluation.results import Outcome
+from hydra_node.evaluation.slices import score_slices
 from hydra_node.protocol.campaigns.reading import infer_columns, to_items
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants

@@ -20,7 +20,7 @@ from hydra_node.models import packaging
 from hydra_node.models.draft import token_loss
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks import vocabulary
-from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface.tasks.generation import language_loss
 from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
 from hydra_node.models.memory_plan import JOB_SHARE, Budget, MemoryPlanner
 from hydra_node.models.options import InvalidRequestError
@@ -48,7 +48,7 @@ def language_model(kind="llama", rank=1, **settings):
 @functools.cache
 def traced(rank=1, buckets=(8, 64)):
     module = language_model(rank=rank, intermediate_size=2048)
-    return packaging.trace(module, LanguageModeling.loss, FEEDS, [Bucket.of(length, rows=2) for length in buckets])
+    return packaging.trace(module, language_loss, FEEDS, [Bucket.of(length, rows=2) for length in buckets])
 
 
 def written(folder, plan):

@@ -33,7 +33,8 @@ class Feed(Document, frozen=True, kw_only=True):
     Attributes:
         name: Name of the column.
         dtype: Type of the graph input. An integer column may feed a float32 input, but not the other way around.
-        shape: Shape of one sample's value. Empty for a scalar and for a sequence of variable length.
+        shape: Shape of one sample's value or, in a sequence of variable length, of each element. Empty for a scalar.
+            A dataset stores a sequence flat.
         minimum: The smallest valid value of an int32 feed.
         maximum: The largest valid value of an int32 feed.
         padding: The value that fills a sequence up to the length of its bucket. None for a fixed shape.
@@ -46,10 +47,6 @@ class Feed(Document, frozen=True, kw_only=True):
     maximum: _Int32 = MAX_INT32
     padding: _Int32 | None = None
 
-    def _validate(self) -> None:
-        if self.is_sequence and self.shape:
-            raise ValueError("a feed has either a shape or a padding value")
-
     @property
     def is_sequence(self) -> bool:
         """Whether the length of the value differs between samples."""
@@ -58,12 +55,12 @@ class Feed(Document, frozen=True, kw_only=True):
     def sample_shape(self, bucket: int) -> tuple[int, ...]:
         """Return the shape of one sample in a micro-batch whose sequences are padded to `bucket` elements."""
         if self.is_sequence:
-            return (bucket,)
+            return (bucket, *self.shape)
         return self.shape
 
     def pad(self, values: Sequence[NDArray[Any]] | NDArray[Any], length: int) -> NDArray[Any]:
-        """Stack N sequences into shape (N, length), cutting or padding each on the right."""
-        padded = np.full((len(values), length), self.padding, self.dtype)
+        """Stack N sequences into shape (N, length, *shape), cutting or padding each on the right."""
+        padded = np.full((len(values), *self.sample_shape(length)), self.padding, self.dtype)
         for row, value in zip(padded, values, strict=True):
             row[: len(value)] = value[:length]
         return padded
@@ -89,7 +86,8 @@ def collate(feeds: Sequence[Feed], max_length: int, columns: Sequence[Column], r
     for feed in feeds:
         values = _values(feed, columns, rows)
         if feed.is_sequence:
-            lengths = [_length(feed, value, max_length) for value in values]
+            values = [_split_sequence(feed, value, max_length) for value in values]
+            lengths = [len(value) for value in values]
             sequence_lengths.append(lengths)
             _check_values(feed, np.concatenate(values))
             tensors[feed.name] = feed.pad(values, max(lengths))
@@ -110,13 +108,15 @@ def _values(feed: Feed, columns: Sequence[Column], rows: Sequence[Row]) -> list[
     return [np.asarray(row[feed.name]) for row in rows]
 
 
-def _length(feed: Feed, value: NDArray[Any], max_length: int) -> int:
-    if value.ndim != 1 or not 1 <= len(value) <= max_length:
+def _split_sequence(feed: Feed, value: NDArray[Any], max_length: int) -> NDArray[Any]:
+    """Give a stored sequence the shape (length, *feed.shape)."""
+    length, remainder = divmod(value.size, math.prod(feed.shape))
+    if value.ndim != 1 or remainder or not 1 <= length <= max_length:
         raise InvalidSamplesError(
             f"column {feed.name!r}: a value has the shape {list(value.shape)}",
             expected=f"a sequence of 1 to {max_length} elements",
         )
-    return len(value)
+    return value.reshape(length, *feed.shape)
 
 
 def _reshape(feed: Feed, value: NDArray[Any]) -> NDArray[Any]:

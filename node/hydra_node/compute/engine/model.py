@@ -20,7 +20,7 @@ from hydra_node.compute.optim.optimizers import Vector, canonicalize
 from hydra_node.errors import HydraError
 
 MAX_THREAD_BYTES = 256 << 20
-"""The most memory that each further thread may add. A larger micro-batch has enough work in each instruction to share."""
+"""The most memory that each further thread may add. Larger micro-batches have instructions that are worth sharing."""
 MIN_THREAD_OPERATIONS = 1 << 26
 """A smaller micro-batch takes less time than the Python code around it, which only one thread can run at a time."""
 
@@ -152,10 +152,9 @@ class FlatModel(Model):
         vectors = np.zeros((len(buckets), self.size), np.float32)
         runs = [self._gradient_run(batch, self._totals(vector)) for batch, vector in zip(batches, vectors, strict=True)]
         self._executor.accumulate_each(runs, spare_bytes)
-        terms = zip(vectors, (run.totals for run in runs), strict=True)
-        return add_gradients(
-            self.size, (Gradient(vector, float(each["loss"]), each["trace"]) for vector, each in terms)
-        )
+        losses = [float(run.totals["loss"]) for run in runs]
+        traces = [run.totals["trace"] for run in runs]
+        return add_gradients(self.size, map(Gradient, vectors, losses, traces))
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
         return self._accumulate([batch])

@@ -3,10 +3,14 @@
 Attention compares every query with every key, so its time and memory grow with the square of the length. A chunk of
 queries needs only its own rows of that square (Rabe and Staats 2021, arXiv 2112.05682), and only the keys that the mask
 lets it see. For a causal mask that skips nearly half of the work, and for a sliding window more.
+
+The scores of a long sequence do not fit in a processor's cache, so each pass over them is slow. `_Attention` needs three
+fewer passes than torch's own operators do.
 """
 
 import math
 from collections.abc import Callable
+from typing import Any
 
 import numpy as np
 import torch
@@ -42,10 +46,7 @@ def chunked_attention(  # noqa: PLR0917  # the arguments of torch's function
     is_large = query.shape[:-1].numel() * keys > MAX_KEPT_SCORES
     is_valid = attn_mask is None or (attn_mask.dim() >= 2 and not is_causal)
     # Random draws depend on the shape of a tensor, so chunks would drop other scores than torch is made to.
-    can_chunk = queries >= 2 * CHUNK_QUERIES and not dropout_p and is_valid
-    mask = torch.ones(queries, keys, dtype=torch.bool).tril() if can_chunk and is_causal else attn_mask
-    visible = _visible(evaluate, mask, queries, keys) if can_chunk else None
-    if not can_chunk or (visible is None and not is_large):
+    if max(queries, keys) < CHUNK_QUERIES or dropout_p or not is_valid:
         return functional.scaled_dot_product_attention(
             query, key, value, attn_mask, dropout_p, is_causal, scale=scale, enable_gqa=enable_gqa
         )
@@ -53,6 +54,12 @@ def chunked_attention(  # noqa: PLR0917  # the arguments of torch's function
     if enable_gqa:
         key, value = (each.repeat_interleave(query.shape[-3] // each.shape[-3], dim=-3) for each in (key, value))
     query = query * (1 / math.sqrt(query.shape[-1]) if scale is None else scale)
+    mask = torch.ones(queries, keys, dtype=torch.bool).tril() if is_causal else attn_mask
+    can_chunk = queries >= 2 * CHUNK_QUERIES
+    visible = _visible(evaluate, mask, queries, keys) if can_chunk else None
+    if not can_chunk or (visible is None and not is_large):
+        return _attend(query, key, value, mask)
+
     height = CHUNK_QUERIES * math.ceil(queries / (CHUNK_QUERIES * MAX_CHUNKS))
     results = []
     for number, chunk in enumerate(torch.split(query, height, dim=-2)):
@@ -91,5 +98,31 @@ def _attend(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None) -> T
     scores = query @ key.mT
     if mask is not None:
         scores = scores + (torch.where(mask, 0.0, -math.inf) if mask.dtype is torch.bool else mask)
-    probabilities: Tensor = torch.ops.aten._safe_softmax(scores, -1)  # zeros for a query that sees no key
-    return probabilities @ value
+    attended: Tensor = _Attention.apply(scores, value)  # type: ignore[no-untyped-call]
+    return attended
+
+
+class _Attention(torch.autograd.Function):
+    """`softmax(scores) @ value`, with zeros for a query that sees no key.
+
+    As in FlashAttention (Dao 2023, arXiv 2307.08691), the probabilities themselves are never computed. The result is
+    normalized instead, and it also yields the sum that the gradient of the softmax needs.
+    """
+
+    @staticmethod
+    def forward(context: Any, scores: Tensor, value: Tensor) -> Tensor:
+        peak = scores.amax(dim=-1, keepdim=True)
+        is_blind = peak == -math.inf
+        weights = (scores - torch.where(is_blind, 0.0, peak)).exp()
+        normalizer = torch.where(is_blind, 0.0, 1 / weights.sum(dim=-1, keepdim=True))
+        result = weights @ value * normalizer
+        context.save_for_backward(weights, normalizer, value, result)
+        return result
+
+    @staticmethod
+    def backward(context: Any, gradient: Tensor) -> tuple[Tensor, Tensor]:
+        weights, normalizer, value, result = context.saved_tensors
+        normalized = gradient * normalizer
+        of_value = weights.mT @ normalized
+        mean = (normalized * result).sum(dim=-1, keepdim=True)
+        return weights * (normalized @ value.mT - mean), of_value

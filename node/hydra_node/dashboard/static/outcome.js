@@ -6,7 +6,7 @@ import { count, short } from "./format.js";
 const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
 /** @type {Intl.NumberFormatOptions} Ties are rounded as on the command line. */
 const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1, roundingMode: "halfEven" };
-const PERCENTAGES = ["accuracy", "word error"];
+const PERCENTAGES = ["accuracy", "character error"];
 const MAX_LEVEL_HEADINGS = 3; // more classes get upright headings, which keep the columns narrow
 const MAX_SHADE_PERCENT = 45; // a stronger color would make a cell's number hard to read
 

@@ -4,6 +4,8 @@ Its `predict` prepares an input as the job did, which a default pipeline does no
 limit, and discards a photo's transparency. No text of the sponsor enters the code.
 """
 
+from importlib import resources
+
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting import escape_markdown
 from hydra_node.models.recipe import ADAPTER_FOLDER, UNROUNDED_FOLDER, FloatType, PromptFormat, Task, TransformersRecipe
@@ -23,28 +25,41 @@ processor = AutoImageProcessor.from_pretrained(".", backend="pil")
 model = {auto_class}.from_pretrained({arguments})
 """
 _LOAD_SPEECH_MODEL = """\
-import warnings
-import av
-import numpy as np
-from transformers import AutomaticSpeechRecognitionPipeline, {auto_class}, AutoProcessor
+from transformers import {auto_class}, AutoProcessor
 
 processor = AutoProcessor.from_pretrained(".")
 model = {auto_class}.from_pretrained({arguments})
-transcribe = AutomaticSpeechRecognitionPipeline(model, processor.feature_extractor, processor.tokenizer)
 """
 _TRANSCRIBE = """
+
 def predict(path):
-    resampler = av.AudioResampler("flt", rate=16000)
-    with av.open(path) as file:
-        frames = file.decode(audio=0) if file.streams.audio else []
-        parts = [part for frame in (*frames, None) for part in resampler.resample(frame)]
-    if not parts:
-        raise ValueError("the file holds no sound")
-    channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in parts])
-    window = processor.feature_extractor.chunk_length
-    if len(channels) > 16000 * window:
-        warnings.warn(f"{path} is longer than the model's {window} s, so words may be lost; split it at pauses")
-    return transcribe(channels.mean(axis=1))["text"].strip()
+    return transcribe(model, processor, [read_sound(path)])[0]
+"""
+_FASTER_WHISPER = """\
+The model also runs in [faster-whisper](https://github.com/SYSTRAN/faster-whisper). Convert it once, in its folder:
+```sh
+pip install faster-whisper
+ct2-transformers-converter --model . --output_dir faster --copy_files tokenizer.json preprocessor_config.json
+```
+Then run the following after the functions above. With its own defaults, faster-whisper would guess the language, write
+timestamps, and choose among tokens on which the model was not trained:
+```python
+import json, pathlib
+import faster_whisper
+
+lengths = json.loads(pathlib.Path("config.json").read_bytes())["clip_lengths"]
+settings = json.loads(pathlib.Path("generation_config.json").read_bytes())
+options = dict(language=settings.get("language"), suppress_tokens=settings["suppress_tokens"], suppress_blank=False)
+options |= dict(without_timestamps=True, beam_size=1, temperature=0, no_speech_threshold=None)
+fast_model = faster_whisper.WhisperModel("faster", compute_type="float32")
+
+def predict_faster(path):
+    texts = []
+    for piece in split_at_pauses(read_sound(path), lengths):
+        segments, _ = fast_model.transcribe(piece, max_new_tokens=token_limit(piece, lengths), **options)
+        texts += [segment.text for segment in segments]
+    return "".join(texts).strip()
+```
 """
 _READ_TEXT = """
 def predict(*texts):  # one text for each input column
@@ -95,7 +110,9 @@ model = PeftModel.from_pretrained(base, "{folder}")
 def describe_usage(recipe: TransformersRecipe) -> str:
     """Return the section's text in Markdown. Its first block of code defines `predict`."""
     code = f"```python\n{usage_code(recipe)}```\n"
-    return "\n".join(filter(None, (_introduction(recipe), code, _describe_rounding(recipe), _adapter_usage(recipe))))
+    faster = _FASTER_WHISPER if recipe.task is Task.TRANSCRIPTION else ""
+    parts = (_introduction(recipe), code, faster, _describe_rounding(recipe), _adapter_usage(recipe))
+    return "\n".join(filter(None, parts))
 
 
 def usage_code(recipe: TransformersRecipe) -> str:
@@ -139,7 +156,9 @@ def _predicting_code(recipe: TransformersRecipe) -> str:
     if not recipe.task.generates:
         return input_code(recipe) + _BEST_CLASS
     if recipe.task is Task.TRANSCRIPTION:
-        return _TRANSCRIBE
+        source = resources.files("hydra_node.models.exported").joinpath("recognizer.py").read_text(encoding="utf-8")
+        _, _, code = source.split('"""', 2)  # without the module's docstring
+        return code + _TRANSCRIBE
     if recipe.prompt_format is PromptFormat.CHAT:
         return _ENCODE_CHAT + _CONTINUE
     ends_line = recipe.prompt_format is PromptFormat.LINE
@@ -154,8 +173,6 @@ def _adapter_usage(recipe: TransformersRecipe) -> str:
         imports, option = ", GenerationConfig", 'generation_config=GenerationConfig.from_pretrained(".")'
     else:
         imports, option = "", "ignore_mismatched_sizes=True"  # the adapter replaces the head
-    if recipe.task is Task.TRANSCRIPTION:
-        option += ", ignore_mismatched_sizes=True"  # transformers computes the positions of the shorter window
     auto_class = recipe.task.traits.auto_class
     return _ADAPTER.format(folder=ADAPTER_FOLDER, auto_class=auto_class, imports=imports, option=option)
 

@@ -26,6 +26,8 @@ from hydra_node.models.recipe import UNROUNDED_FOLDER, WEIGHTS_FILE, FloatType, 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 DEFAULT_LORA_RANK = 8
+SPEECH_LORA_RANK = 16
+"""A new language is more to learn than a new task in a known one."""
 SMALL_MODEL = 5_000_000
 """Parameters up to which exchanging all of them is cheap."""
 MAX_WIDENED_BYTES = 1 << 29
@@ -293,7 +295,7 @@ def choose_lora_rank(model: Any) -> int:
 
     if model.num_parameters() <= SMALL_MODEL or weights_in(nn.Linear, Conv1D) <= weights_in(nn.Conv2d):
         return 0
-    return DEFAULT_LORA_RANK
+    return SPEECH_LORA_RANK if model.config.model_type == "whisper" else DEFAULT_LORA_RANK
 
 
 def backbone_of(model: Any) -> Any:

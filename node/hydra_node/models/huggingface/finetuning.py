@@ -2,6 +2,7 @@
 
 import pkgutil
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
@@ -22,6 +23,7 @@ from hydra_node.models.draft import Draft, count_trainable, naming_the_architect
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
 from hydra_node.models.huggingface.round_trip import CHECKED_ROWS, check_round_trip
+from hydra_node.models.huggingface.tasks import target_slots
 from hydra_node.models.huggingface.tasks.base import Preprocessor
 from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
 from hydra_node.models.huggingface.warm_start import PROGRESS_SECONDS, warm_start
@@ -35,6 +37,7 @@ from hydra_node.models.hyperparameters import (
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.sample_order import open_spool
+from hydra_node.models.speech_sizes import compare_sizes
 from hydra_node.models.splitting import describe_split, split_dataset
 from hydra_node.system.terminal import pluralize
 
@@ -77,32 +80,31 @@ def draft(
     # Load the model with a head for the task, and decide which weights to train.
     names = () if task.generates else class_names(data.columns)
     model = base_model.load(folder, task, names, options.seed, note)
-    if options.lora is None and not options.head_only and not from_scratch:
-        rank = base_model.choose_lora_rank(model)
-        options = replace(options, lora=min(rank, phones.LORA_RANK) if options.browsers else rank)
-        if options.lora:
-            note(f"training LoRA adapters of rank {options.lora}, to save traffic (--lora 0 trains all weights)")
+    options = options if from_scratch else _with_default_adapters(options, model, note)
     width = getattr(model.config.get_text_config(), "hidden_size", 768)
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
 
     # Turn as many rows as the job will read into samples.
-    preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
-    with pretrained.library_errors("adapt the model to the data"):
-        preprocessor.adapt(data)
-    with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
-        feeds = preprocessor.prepare()
     split = split_dataset(data, options.validation_split)
     scored = split.validation[: scored_rows(options, defaults)]
     for line in describe_split(split, len(scored)):
         note(line)
     training = _choose_training_rows(split.training, rows_needed(options, defaults, len(split.training)), options, note)
     rows = np.union1d(training, scored)
+    preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
+    with pretrained.library_errors("adapt the model to the data"):
+        preprocessor.adapt(data, training)
+    with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
+        feeds = preprocessor.prepare()
     has_fallback = is_default and task is Task.TEXT_CLASSIFICATION
+    encoded = _encode_rows(preprocessor, data, rows, may_be_unreadable=has_fallback)
     with open_spool() as spool:
-        for index, samples in _encode_rows(preprocessor, data, rows, may_be_unreadable=has_fallback):
+        sizes = Counter[tuple[int, int]]()
+        for index, samples in encoded:
             spool.add(index, samples, group_of(index))
+            sizes.update(map(target_slots.measure, samples) if task.generates else ())
         ordered = spool.arrange(scored, options, note)
-        dataset, lengths = store_samples(ipfs, feeds, ordered.samples, data.license_name)
+        dataset, lengths = store_samples(ipfs, feeds, preprocessor.fit_slots(ordered.samples, sizes), data.license_name)
     stored = sharded.open_dataset(ipfs, dataset)
     [shown] = stored.take(
         split_order(options.seed, len(stored)).indices(ordered.held_out, ordered.held_out + 1).tolist()
@@ -146,17 +148,30 @@ def draft(
         },
         recipe=recipe,
         lengths=lengths,
-        fixed_tokens=preprocessor.fixed_tokens,
+        reads_padding=preprocessor.READS_PADDING,
         targets_per_sample=round(preprocessor.targets / len(stored), 2) or 1.0,
         files=files,
         sample=preprocessor.describe(shown),
         max_lr=0.0 if options.lr else defaults.max_lr,
+        other_sizes=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
         split=replace(split, validation=scored[np.isin(scored, ordered.rows)]),  # the model may have skipped some
     )
     if from_scratch or task.traits.label_kind != "category":
         return drafted
     inherited = heads.plan_head(base_model.read_config(folder), task, names).inherited
     return _fit_output_layer(model, drafted, stored, ordered.rows, note, inherited=inherited)
+
+
+def _with_default_adapters(options: TrainingOptions, model: Any, note: Note) -> TrainingOptions:
+    """Choose the rank of a pretrained model's LoRA adapters, unless the sponsor has said which weights to train."""
+    if options.lora is not None or options.head_only:
+        return options
+    rank = base_model.choose_lora_rank(model)
+    if options.browsers:
+        rank = min(rank, phones.LORA_RANK)
+    if rank:
+        note(f"training LoRA adapters of rank {rank}, to save traffic (--lora 0 trains all weights)")
+    return replace(options, lora=rank)
 
 
 def _fit_output_layer(
@@ -192,7 +207,7 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
     if (has_images and options.max_length) or (not has_images and options.image_size):
         raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
     if task is not Task.TRANSCRIPTION:
-        options.reject_changed(f"the task {task}", "target_language", "max_seconds")
+        options.reject_changed(f"the task {task}", "target_language")
     if options.head_only and task.generates:
         raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
     if from_scratch and (options.lora or options.head_only):

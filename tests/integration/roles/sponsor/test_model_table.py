@@ -24,7 +24,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model, rebuilding
 from hydra_node.models.huggingface.tasks import vocabulary
-from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface.tasks.generation import language_loss
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task, TransformersRecipe
 from scripts import model_table
@@ -113,15 +113,15 @@ def test_long_padded_texts_train_a_16_bit_model_as_each_would_alone(name, tmp_pa
         parameter.data = parameter.data.bfloat16()
     module = trained(model, TransformersRecipe(recipe.task, recipe.lora, trained_tokens=special_tokens))
     widened = copy.deepcopy(module).float()
-    assert_same_gradient(module, LanguageModeling.loss, batch, widened, loss_of_each_text_alone)
+    assert_same_gradient(module, language_loss, batch, widened, loss_of_each_text_alone)
     with eager.controlled(None):  # as in the comparison before the escrow
-        losses = LanguageModeling.loss(module, batch)["loss"]
+        losses = language_loss(module, batch)["loss"]
         losses.sum().backward()
     torch.testing.assert_close(losses, loss_of_each_text_alone(widened, batch), rtol=1e-4, atol=0)
 
     heights = []
     module.get_output_embeddings().register_forward_hook(lambda _layer, _inputs, logits: heights.append(logits.shape))
-    tracing.trace_forward(module, LanguageModeling.loss, batch)
+    tracing.trace_forward(module, language_loss, batch)
     assert max(shape[:2].numel() for shape in heights) == vocabulary.CHUNK_TOKENS
 
 
@@ -133,7 +133,7 @@ def test_lengths_at_which_a_model_changes_its_ways(name, length, tmp_path):
         if key.endswith("A_log"):
             parameter.data.fill_(-5)  # or the state would be forgotten after a few tokens
     tokens = torch.randint(3, 9, (2, length), generator=torch.Generator().manual_seed(0))  # which makes keys alike
-    assert_same_gradient(trained(model, recipe), LanguageModeling.loss, {"input": tokens, "label": tokens})
+    assert_same_gradient(trained(model, recipe), language_loss, {"input": tokens, "label": tokens})
 
 
 @pytest.fixture

@@ -5,13 +5,15 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.sampler import Indices
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.sharded import DatasetReader
+from hydra_node.models.huggingface.tasks.target_slots import TargetSlots
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.models.recipe import PromptFormat
 from hydra_node.models.sample_text import mark, shorten
@@ -31,11 +33,15 @@ class Preprocessor(ABC):
         note: Receives decisions that the sponsor should know of.
         processor: The tokenizer, or the processor of images or speech, to be saved with the model.
         prompt_format: As in `TransformersRecipe`.
-        fixed_tokens: As in `Draft`.
+        slot_cost: For a task that writes text, the argument of `TargetSlots.choose`.
+        slots: For such a task, the targets that `loss` computes. `fit_slots` sets it.
         targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
         changes: The number of rows that were truncated or skipped, by description.
         left_out: Why `encode` failed on contributed rows, by their indices.
     """
+
+    READS_PADDING: ClassVar[bool] = False
+    """As in `Draft`."""
 
     model: Any
     folder: Path
@@ -44,13 +50,14 @@ class Preprocessor(ABC):
     note: Note
     processor: Any = None
     prompt_format: PromptFormat = PromptFormat.PLAIN
-    fixed_tokens: int = 0
+    slot_cost: float = 0.0
+    slots: TargetSlots | None = None
     targets: int = 0
     changes: Counter[str] = field(default_factory=Counter)
     left_out: dict[int, str] = field(default_factory=dict)
 
-    def adapt(self, data: DatasetReader) -> None:  # noqa: B027  most tasks need not look ahead
-        """Change the model to suit a job's data as a whole. Raises InvalidRequestError."""
+    def adapt(self, data: DatasetReader, rows: Indices) -> None:  # noqa: B027  most tasks need not look ahead
+        """Change the model to suit a job's training `rows` as a whole. Raises InvalidRequestError."""
 
     @abstractmethod
     def prepare(self) -> list[Feed]:
@@ -59,6 +66,16 @@ class Preprocessor(ABC):
     @abstractmethod
     def encode(self, row: Row) -> Iterator[Row]:
         """Yield the samples of one row: usually one, none to skip it, or several for a long text."""
+
+    def fit_slots(self, samples: Iterator[Row], sizes: Counter[tuple[int, int]]) -> Iterator[Row]:
+        """Choose the `slots`, and return the job's samples with the padding that those need.
+
+        `sizes` is as in `TargetSlots.choose`. It is empty for a classifier, whose samples stay as they are.
+        """
+        if not sizes:
+            return samples
+        self.slots = TargetSlots.choose(sizes, self.slot_cost)
+        return map(self.slots.pad, samples)
 
     @abstractmethod
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:

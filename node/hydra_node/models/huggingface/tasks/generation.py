@@ -21,11 +21,21 @@ from hydra_node.models.huggingface.tasks.chat import (
     response_indices,
 )
 from hydra_node.models.huggingface.tasks.prompts import Dialogue, to_dialogue
+from hydra_node.models.huggingface.tasks.target_slots import TargetSlots
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
 from hydra_node.models.sample_text import describe_tokens
+
+
+def language_loss(
+    model: Any, batch: Batch, slots: TargetSlots | None = None, *, for_phones: bool = False
+) -> dict[str, Tensor]:
+    """Return each sample's loss of predicting `label[i + 1]` from `input[: i + 1]`, summed over its targets."""
+    next_tokens = functional.pad(batch["label"][:, 1:], (0, 1), value=IGNORE_INDEX)
+    count = slots.count(next_tokens.shape[1]) if slots else None
+    return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens, count, for_phones=for_phones)
 
 
 class LanguageModeling(TextPreprocessor):
@@ -38,6 +48,8 @@ class LanguageModeling(TextPreprocessor):
         if self._is_plain_text:
             [self._text] = self._select(("text",))
         feeds = super().prepare()
+        output_weights = self.model.get_output_embeddings().weight.numel()
+        self.slot_cost = output_weights / self.model.num_parameters(exclude_embeddings=True)
         added = self.processor.added_tokens_decoder
         self._markers = {token: each.content for token, each in added.items() if each.content.strip()}
         self._marker_targets = Counter[int]()
@@ -69,7 +81,10 @@ class LanguageModeling(TextPreprocessor):
             yield from self._masked(self._tokenize_document(prompt, response))
 
     def describe(self, sample: Row) -> str:
-        is_target = [False, *(sample["label"][1:] != IGNORE_INDEX)]  # nothing predicts the first token
+        is_target = [
+            False,
+            *(sample["label"][1 : len(sample["input"])] != IGNORE_INDEX),
+        ]  # nothing predicts the first token
         return describe_tokens(self.processor, sample["input"].tolist(), is_target)
 
     def special_targets(self) -> tuple[int, ...]:
@@ -78,14 +93,11 @@ class LanguageModeling(TextPreprocessor):
     def label_feed(self) -> Feed:
         return token_label_feed(len(self.model.get_output_embeddings().weight))
 
-    @staticmethod
-    def loss(model: Any, batch: Batch, *, for_phones: bool = False) -> dict[str, Tensor]:
-        """Return each sample's loss of predicting `label[i + 1]` from `input[: i + 1]`, summed over its targets."""
-        next_tokens = functional.pad(batch["label"][:, 1:], (0, 1), value=IGNORE_INDEX)
-        return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens, for_phones=for_phones)
+    def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        return language_loss(model, batch, self.slots)
 
     def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        return self.loss(model, batch, for_phones=True)
+        return language_loss(model, batch, self.slots, for_phones=True)
 
     def _stop_at_end_of_turn(self) -> None:
         """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""

@@ -1,55 +1,53 @@
 """Transcription: write what is said in a clip, with Whisper."""
 
-import math
+import unicodedata
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
 import py3langid
 import torch
-from numpy.typing import NDArray
 from torch import Tensor
-from torch.nn.utils.rnn import pad_sequence
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import Row, with_role
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
-from hydra_node.models.huggingface.tasks import whisper
+from hydra_node.models.huggingface.tasks import speech_windows, whisper
 from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor, required
 from hydra_node.models.huggingface.tasks.text import token_label_feed
 from hydra_node.models.options import InvalidRequestError
 
-_MIN_WINDOW_SECONDS = 2
-_HEADROOM = 1.25  # for speakers who are slower than any in the data
-_USUAL_QUANTILE = 0.98
-_OUTLIER_RATIO = 2
+MAX_UNSEEN_TOKENS = 0.02
+"""The largest share of a new transcript's tokens that a job accepts to be unable to write. See `choose_vocabulary`."""
 _PROBED_CLIPS = 12
 _PROBED_TOKENS = 32
 _HEARD_LANGUAGES = 3
-_SPARE_TOKENS = 16
-# Whisper's features lie between -1.5 and about 2. They are stored as bytes, in steps of 0.6 dB.
-_SILENCE = -1.5
-_LEVELS_PER_UNIT = 64
 
 
-def choose_window(durations: Sequence[float]) -> int:
-    """Return the seconds to which clips of these `durations`, in seconds, are padded.
+def choose_vocabulary(transcripts: Sequence[Sequence[int]]) -> set[int] | None:
+    """Return the tokens to which a job can limit its loss and its export, or None if it needs all of Whisper's.
 
-    Every clip costs as much as the window. So a few that are far longer than all others, as when somebody forgot to
-    stop recording, do not count.
+    Whisper spells a language that it hardly knows with a thousand of its 50,000 tokens. Leaving out the others saves a
+    fifth of the training, and keeps the export from slipping into another language. But in a language that it knows,
+    or with few transcripts, new sentences need new tokens. Their share is about that of the tokens which occur only
+    once so far (Good 1953, "The population frequencies of species").
     """
-    usual = float(np.quantile(durations, _USUAL_QUANTILE, method="higher"))
-    longest = max(each for each in durations if each <= _OUTLIER_RATIO * usual)
-    return min(audio.MAX_SECONDS, max(_MIN_WINDOW_SECONDS, math.ceil(_HEADROOM * longest)))
+    counts = Counter(token for transcript in transcripts for token in transcript)
+    seen_once = sum(count == 1 for count in counts.values())
+    return set(counts) if seen_once <= MAX_UNSEEN_TOKENS * counts.total() else None
 
 
 class Transcription(Preprocessor):
     """Stores a clip's log-mel spectrogram for the encoder, and its transcript's tokens for the decoder."""
 
-    def adapt(self, data: sharded.DatasetReader) -> None:
-        """Choose the model's window and language."""
+    READS_PADDING = True
+
+    def adapt(self, data: sharded.DatasetReader, rows: Indices) -> None:
+        """Choose the model's language, its vocabulary and how it decodes, and the share of whole windows."""
         recordings = [column.name for column in with_role(self.columns, "input") if column.kind == "audio"]
         transcripts = [column.name for column in with_role(self.columns, "completion") if column.kind == "text"]
         if len(recordings) != 1 or len(transcripts) != 1:
@@ -58,34 +56,34 @@ class Transcription(Preprocessor):
                 remedy="put the recordings into a folder with a metadata.csv that has the columns file_name and text",
             )
         [self._recording], [self._transcript] = recordings, transcripts
-
-        seconds = self.options.max_seconds or self._default_window(data)
-        whisper.resize_window(self.model, seconds)
         self.processor = whisper.load_processor(self.model, self.folder)
-        self.note(f"the model and its export read {seconds} seconds of sound at a time (see --max-seconds)")
 
-        language = self._choose_language(data)
+        seconds, tokens = [], []
+        for row in data.read(np.sort(rows).tolist()):
+            seconds.append(len(required(row, self._recording)) / audio.SAMPLE_RATE)
+            tokens.append(self._tokenize(row))
+        self._whole_share = speech_windows.choose_whole_share(seconds)
+        language = self._choose_language(data, rows)
         self._prefix = whisper.prefix_tokens(self.model, language)
-        whisper.fit_decoding(self.model, self.processor.tokenizer, language)
+        self._vocabulary = whisper.fit_decoding(self.model, language, choose_vocabulary(tokens))
+        whisper.fit_lengths(self.model, seconds, [len(each) for each in tokens])
+        if self._vocabulary:
+            self.note(f"the model will write only the {len(self._vocabulary):,} tokens that the transcripts need")
 
     def prepare(self) -> list[Feed]:
         config = self.model.config
         self._capacity = config.max_target_positions - len(self._prefix)
-        # A position in the encoder passes through fewer weights than a token, for which there is the vocabulary too.
-        position_cost = self.model.get_encoder().num_parameters() / self.model.get_decoder().num_parameters()
-        self.fixed_tokens = math.ceil(config.max_source_positions * position_cost)
-        shape = (config.num_mel_bins, self.processor.feature_extractor.nb_max_frames)
-        return [Feed(name="input", dtype="float32", shape=shape), token_label_feed(config.vocab_size)]
+        # A token passes through about as many weights in the decoder as a position does in the encoder.
+        output_weights = len(self._vocabulary or range(config.vocab_size)) * config.d_model
+        self.slot_cost = 1 + output_weights / self.model.get_encoder().num_parameters()
+        return [*speech_windows.window_feeds(config.num_mel_bins), token_label_feed(config.vocab_size)]
 
     def encode(self, row: Row) -> Iterator[Row]:
         clip = required(row, self._recording)
         *text, end = labels = self._tokenize(row)
-        seconds = whisper.window_seconds(self.model)
         max_tokens = min(self._capacity, self.options.max_length or self._capacity)
-        # Nothing is cut to fit: the model would learn to invent words, or to omit them.
-        if len(clip) > seconds * audio.SAMPLE_RATE:
-            self.changes[f"skipped because the clip is longer than {seconds} seconds (see --max-seconds)"] += 1
-        elif len(labels) > max_tokens:
+        # Nothing is cut to fit: the model would learn to omit words.
+        if len(labels) > max_tokens:
             self.changes[f"skipped because the transcript has more than {max_tokens} tokens"] += 1
         elif not text:
             self.changes["skipped because the transcript is empty"] += 1
@@ -93,43 +91,32 @@ class Transcription(Preprocessor):
             self.changes["skipped because the transcript spells out a control token, such as <|en|>"] += 1
         else:
             self.targets += len(labels)
-            self._allow_length(len(labels))
-            yield {"input": self._spectrogram(clip), "label": labels}
+            yield self._window(clip, self._whole_share) | {"label": labels}
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        return transcript_loss(model, encode_sound(model, batch["input"]), self._prefix, batch["label"])
+        assert self.slots is not None
+        sound = whisper.encode_sound(model, speech_windows.read_features(batch["input"], batch["levels"]))
+        labels = batch["label"][:, : self.slots.count(sound.shape[1])]
+        return transcript_loss(model, sound, self._prefix, labels, self._vocabulary)
 
     def _describe_input(self, values: Any) -> str:
-        return f"(spectrogram {list(values.shape)})"
+        positions = len(values) * 4 // (2 * self.model.config.num_mel_bins)
+        return f"({positions / speech_windows.POSITIONS_PER_SECOND:.1f} s of sound)"
 
     def _describe_label(self, label: Any) -> str:
-        return str(self.processor.tokenizer.decode(label.tolist()))
+        return str(self.processor.tokenizer.decode(label[label != IGNORE_INDEX].tolist()))
 
-    def _spectrogram(self, clip: audio.Clip) -> NDArray[np.uint8]:
-        extracted = self.processor.feature_extractor(audio.to_waveform(clip), sampling_rate=audio.SAMPLE_RATE)
-        levels = (extracted["input_features"][0] - _SILENCE) * _LEVELS_PER_UNIT
-        return np.asarray(np.rint(levels).clip(0, 255), np.uint8)
+    def _window(self, clip: audio.Clip, whole_share: float) -> Row:
+        return speech_windows.make_window(clip, self.processor.feature_extractor, whole_share, self.options.seed)
 
     def _tokenize(self, row: Row) -> list[int]:
         tokenizer = self.processor.tokenizer
-        words = (row[self._transcript] or "").split()
+        # A letter with an accent has two encodings, between which the model could only guess.
+        words = unicodedata.normalize("NFC", row[self._transcript] or "").split()
         text = "".join(f" {word}" for word in words)  # Whisper writes a space before the first word too
         return [*tokenizer(text, add_special_tokens=False)["input_ids"], tokenizer.eos_token_id]
 
-    def _allow_length(self, tokens: int) -> None:
-        """Let the export write well beyond a transcript's length. The limit ends a model that repeats itself."""
-        settings = self.model.generation_config
-        wanted = max(settings.max_length or 0, 2 * tokens + _SPARE_TOKENS)
-        settings.max_length = min(self._capacity, wanted)  # with max_new_tokens, every call would log a warning
-
-    def _default_window(self, data: sharded.DatasetReader) -> int:
-        seconds = choose_window([len(required(row, self._recording)) / audio.SAMPLE_RATE for row in data])
-        inherited = whisper.window_seconds(self.model)
-        if inherited < audio.MAX_SECONDS:  # an earlier job's model must still fit that job's clips
-            return max(seconds, inherited)
-        return seconds
-
-    def _choose_language(self, data: sharded.DatasetReader) -> str | None:
+    def _choose_language(self, data: sharded.DatasetReader, rows: Indices) -> str | None:
         """Return the code of the language token to train with, or None for an English-only model."""
         known = whisper.language_tokens(self.model)
         given = self.options.target_language
@@ -141,7 +128,7 @@ class Transcription(Preprocessor):
             )
         if given or not known:
             return given
-        probed = split_order(self.options.seed, len(data)).indices(0, min(len(data), _PROBED_CLIPS))
+        probed = rows[split_order(self.options.seed, len(rows)).indices(0, min(len(rows), _PROBED_CLIPS))]
         language = self._detect_language(data.take(probed.tolist()))
         self.note(f"of Whisper's languages, {language!r} fits the data best (see --target-language)")
         return language
@@ -157,30 +144,44 @@ class Transcription(Preprocessor):
         tokens = whisper.language_tokens(model)
         if (inherited := getattr(model.generation_config, "language", None)) in tokens:
             return str(inherited)  # all that an earlier job has taught the model follows this token
-        spectrograms = [torch.tensor(self._spectrogram(row[self._recording])[None]) for row in rows]
-        sound = torch.cat([encode_sound(model, each.to(model.dtype)) for each in spectrograms])
-        start = torch.full((len(rows), 1), model.generation_config.decoder_start_token_id)
-        logits = model(encoder_outputs=(sound,), decoder_input_ids=start, use_cache=False).logits.sum(dim=(0, 1))
+        windows = [self._window(row[self._recording], whole_share=0) for row in rows]
+        batches = [[torch.tensor(window[name][None]) for name in ("input", "levels")] for window in windows]
+        sounds = [whisper.encode_sound(model, speech_windows.read_features(*batch)) for batch in batches]
+        start = torch.tensor([[model.generation_config.decoder_start_token_id]])
+        logits: Any = sum(model(encoder_outputs=(sound,), decoder_input_ids=start).logits[0, 0] for sound in sounds)
         heard = sorted(tokens, key=lambda code: -float(logits[tokens[code]]))[:_HEARD_LANGUAGES]
         written, _ = py3langid.classify(" ".join(row[self._transcript] or "" for row in rows))
-
-        transcripts = [torch.tensor(self._tokenize(row)[:_PROBED_TOKENS]) for row in rows]
-        labels = pad_sequence(transcripts, batch_first=True, padding_value=IGNORE_INDEX)
+        transcripts = [torch.tensor([self._tokenize(row)[:_PROBED_TOKENS]]) for row in rows]
 
         def loss_under(code: str) -> float:
-            return float(transcript_loss(model, sound, whisper.prefix_tokens(model, code), labels)["loss"].sum())
+            prefix = whisper.prefix_tokens(model, code)
+            pairs = zip(sounds, transcripts, strict=True)
+            return sum(float(transcript_loss(model, sound, prefix, labels)["loss"]) for sound, labels in pairs)
 
         return min((code for code in tokens if code in (*heard, written)), key=loss_under)
 
 
-def encode_sound(model: Any, spectrograms: Tensor) -> Any:
-    """Return the encoder's output (B, positions, width) for stored spectrograms (B, mel bins, frames)."""
-    return model.get_encoder()(spectrograms / _LEVELS_PER_UNIT + _SILENCE).last_hidden_state
+def transcript_loss(
+    model: Any, sound: Tensor, prefix: Sequence[int], labels: Tensor, vocabulary: Sequence[int] | None = None
+) -> dict[str, Tensor]:
+    """Return the `token_loss` of Whisper's transcripts.
 
-
-def transcript_loss(model: Any, sound: Tensor, prefix: Sequence[int], labels: Tensor) -> dict[str, Tensor]:
-    """Return the `token_loss` of `labels` (B, length), which follow `prefix`, given the encoded `sound`."""
-    earlier = labels[:, :-1].clamp(min=0)  # no target attends to the padding, so any token may stand for it
-    tokens = torch.cat([torch.tensor([prefix]).expand(len(labels), -1), earlier], dim=1)
-    hidden = model.get_decoder()(input_ids=tokens, encoder_hidden_states=sound, use_cache=False).last_hidden_state
-    return token_loss(model.get_output_embeddings()(hidden[:, len(prefix) - 1 :]), labels)
+    Args:
+        model: A Whisper model, possibly with adapters.
+        sound: The encoder's output, of shape (B, positions, width).
+        prefix: The control tokens that precede every transcript.
+        labels: The transcripts' tokens, padded with IGNORE_INDEX, of shape (B, length).
+        vocabulary: The only tokens among which the model chooses, or None for all. Other labels do not count.
+    """
+    tokens = labels.clamp(min=0)  # no target attends to the padding, so any token may stand for it
+    inputs = torch.cat([torch.tensor([prefix]).expand(len(labels), -1), tokens[:, :-1]], dim=1)
+    decoded = model.get_decoder()(input_ids=inputs, encoder_hidden_states=sound, use_cache=False)
+    hidden = decoded.last_hidden_state[:, len(prefix) - 1 :]
+    output = model.get_output_embeddings()
+    if vocabulary is None:
+        return token_loss(output(hidden), labels)
+    places = np.full(len(output.weight), IGNORE_INDEX)
+    places[vocabulary] = np.arange(len(vocabulary))
+    targets = torch.where(labels == IGNORE_INDEX, IGNORE_INDEX, torch.tensor(places.tolist())[tokens])
+    rows = output.weight.index_select(0, torch.tensor(vocabulary))
+    return token_loss(hidden @ rows.to(hidden.dtype).T, targets)

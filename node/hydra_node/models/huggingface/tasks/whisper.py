@@ -1,48 +1,44 @@
-"""Fit a Whisper model's window, language and decoding to a job, in ways that plain transformers loads.
+"""Run Whisper on short windows, and fit its language and decoding to a job in ways that plain transformers loads."""
 
-Whisper pads every clip to a window of 30 seconds, and its encoder computes all of it. A job shortens the window. The
-model learns to expect that length, so the export keeps it: in its config, and in its feature extractor.
-"""
-
-from collections.abc import Callable
+import math
+from collections.abc import Sequence, Set
 from pathlib import Path
 from typing import Any
 
-import torch
+import numpy as np
 import transformers
-from torch import nn
-from transformers.models.whisper.modeling_whisper import sinusoids
+from torch import Tensor
+from torch.nn import functional
 
-from hydra_node.datasets import audio
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface.tasks.text import load_tokenizer
 
-POSITIONS_PER_SECOND = 50
 _KEPT_SETTINGS = (
     *("bos_token_id", "eos_token_id", "pad_token_id", "decoder_start_token_id", "no_timestamps_token_id"),
     *("prev_sot_token_id", "is_multilingual", "lang_to_id", "task_to_id"),
 )
+_RARE_PERCENTILE = 98  # beyond which a clip's length or pace is taken for a mistake, such as a recording that ran on
+_PACE_HEADROOM = 1.25  # for speakers who are faster than any in the data
+_SPARE_TOKENS = 16
 
 
-def window_seconds(model: Any) -> int:
-    """Return how much sound a model reads at once."""
-    return int(model.config.max_source_positions // POSITIONS_PER_SECOND)
+def encode_sound(model: Any, features: Tensor) -> Any:
+    """Return the encoder's output (B, frames / 2, width) for features (B, mel bins, frames) of any length up to 30 s.
 
-
-def resize_window(model: Any, seconds: int) -> None:
-    """Make a model read `seconds` of sound at once. Positions that an earlier job has cut off are computed again."""
+    The encoder's own `forward` refuses everything but 30 seconds, so its layers are called one by one.
+    """
     encoder = model.get_encoder()
-    count = seconds * POSITIONS_PER_SECOND
-    kept = encoder.embed_positions.weight[:count]
-    further = sinusoids(count, model.config.d_model)[len(kept) :]
-    encoder.embed_positions = nn.Embedding(count, model.config.d_model, device="meta")
-    encoder.embed_positions.weight = nn.Parameter(torch.cat([kept, further.to(kept.dtype)]), requires_grad=False)
-    encoder.max_source_positions = model.config.max_source_positions = count
+    convolved = functional.gelu(encoder.conv1(features.to(encoder.conv1.bias.dtype)))
+    hidden = functional.gelu(encoder.conv2(convolved)).transpose(1, 2).contiguous()
+    hidden = hidden + encoder.embed_positions.weight[: hidden.shape[1]]
+    for layer in encoder.layers:
+        hidden = layer(hidden, None)
+    return encoder.layer_norm(hidden)
 
 
 def load_processor(model: Any, folder: Path) -> Any:
-    """Return the tokenizer in `folder`, together with a feature extractor for the model's window."""
-    extractor = transformers.WhisperFeatureExtractor(model.config.num_mel_bins, chunk_length=window_seconds(model))
+    """Return the tokenizer in `folder`, together with a feature extractor for the model."""
+    extractor = transformers.WhisperFeatureExtractor(model.config.num_mel_bins)
     tokenizer = load_tokenizer(folder)
     tokenizer.english_spelling_normalizer = None  # a further file, which only scores English benchmarks
     tokenizer.clean_up_tokenization_spaces = False  # it would change " ?" in French and " 's" in Dutch
@@ -67,31 +63,50 @@ def prefix_tokens(model: Any, language: str | None) -> list[int]:
     return [settings.decoder_start_token_id, *task, settings.no_timestamps_token_id]
 
 
-def fit_decoding(model: Any, tokenizer: Any, language: str | None) -> None:
-    """Replace a model's `generation_config`, so that it transcribes in `language` as it was trained to."""
+def fit_decoding(model: Any, language: str | None, tokens: Set[int] | None) -> list[int] | None:
+    """Replace a model's `generation_config`, so that it transcribes in `language` as it was trained to.
+
+    Args:
+        model: A Whisper model. If an earlier job has trained it, it keeps the tokens that this job allowed.
+        language: The code of the language token, or None for an English-only model.
+        tokens: The only tokens that the transcripts need, or None for all.
+
+    Returns:
+        The tokens that the model may write, in ascending order, or None if it may write all.
+    """
     inherited = model.generation_config.to_diff_dict()
     settings = {name: inherited[name] for name in _KEPT_SETTINGS if name in inherited}
-    if 0 < inherited.get("max_length", 0) < model.config.max_target_positions:  # an earlier job's limit
-        settings["max_length"] = inherited["max_length"]
     if language:
         settings |= {"language": language, "task": "transcribe"}
     settings["num_beams"] = 1  # or a pipeline would search with five, and disagree with `generate`
 
-    # Whisper's own list forbids quotes, colons and other characters that the transcripts may have. This one forbids
-    # only control tokens. For audio beyond the window, transformers insists on timestamps, which the job has not
-    # trained. With only the first one allowed, it transcribes one whole window after another, and skips nothing.
+    # Whisper's own list forbids quotes, colons and other characters that the transcripts may have.
+    text_tokens = set(range(settings["eos_token_id"] + 1))  # all later ones are control tokens
+    allowed = text_tokens if tokens is None else text_tokens & tokens
+    if hasattr(model.config, "clip_lengths"):
+        allowed |= text_tokens.difference(inherited.get("suppress_tokens", ()))
+    # For audio beyond the window, transformers insists on timestamps, which the job has not trained. With only the
+    # first one allowed, it transcribes one whole window after another, and skips nothing.
     first_timestamp = settings["no_timestamps_token_id"] + 1
-    control_tokens = range(tokenizer.eos_token_id + 1, model.config.vocab_size)
-    settings["suppress_tokens"] = [token for token in control_tokens if token != first_timestamp]
+    settings["suppress_tokens"] = sorted(set(range(model.config.vocab_size)) - allowed - {first_timestamp})
     settings["begin_suppress_tokens"] = []  # Whisper's has the lone space, with which some scripts' words begin
     model.generation_config = transformers.GenerationConfig(**settings)
     model.config.forced_decoder_ids = model.config.suppress_tokens = model.config.begin_suppress_tokens = None
+    return None if allowed == text_tokens else sorted(allowed)
 
 
-def transcriber(model: Any, folder: Path) -> Callable[[audio.Clip], str]:
-    """Return a function that transcribes a clip with the export in `folder`, through transformers' own pipeline."""
-    processor = load_processor(model, folder)
-    pipeline = transformers.AutomaticSpeechRecognitionPipeline(
-        model.float(), processor.feature_extractor, processor.tokenizer, device="cpu"
-    )
-    return lambda clip: str(pipeline(audio.to_waveform(clip))["text"]).strip()
+def fit_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[int]) -> None:
+    """Record how long the training clips are, given each one's `seconds` and number of `tokens`.
+
+    `exported.recognizer` cuts long recordings to such lengths. The limits on tokens end a model that repeats itself.
+    """
+    usual, longest = np.percentile(seconds, [50, _RARE_PERCENTILE])
+    pace = _PACE_HEADROOM * np.percentile(np.divide(tokens, seconds), _RARE_PERCENTILE)
+    found = {"usual_seconds": usual, "longest_seconds": longest, "tokens_per_second": pace}
+    earlier = getattr(model.config, "clip_lengths", {})  # an earlier job's model can still hear that job's clips
+    lengths = {name: math.ceil(10 * max(value, earlier.get(name, 0))) / 10 for name, value in found.items()}
+    model.config.clip_lengths = lengths
+
+    # A pipeline has one limit for all clips. With max_new_tokens, every call would log a warning.
+    wanted = max(2 * max(tokens), lengths["tokens_per_second"] * lengths["longest_seconds"]) + _SPARE_TOKENS
+    model.generation_config.max_length = min(model.config.max_target_positions, math.ceil(wanted))

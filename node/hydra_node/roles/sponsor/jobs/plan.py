@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import warnings
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
@@ -29,6 +29,7 @@ from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe, TransformersRecipe
+from hydra_node.models.speech_sizes import ModelSize
 from hydra_node.roles.sponsor.jobs import evaluating, training_data
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.links import LinkKind, Links
@@ -66,6 +67,7 @@ class JobPlan(NamedTuple):
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
         sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         graphs: The program's graphs. While a plan holds them, opening the program parses and plans nothing again.
+        other_sizes: For speech, what the job would take with each usual size of the model.
     """
 
     spec: TrainingSpec
@@ -85,6 +87,7 @@ class JobPlan(NamedTuple):
     has_rounded_weights: bool
     sample: str
     graphs: Mapping[int, Graphs]
+    other_sizes: Sequence[ModelSize] = ()
 
 
 @collecting_rarely()
@@ -167,7 +170,7 @@ def plan(  # noqa: PLR0915  # the steps read best in one place
             program_cid = ipfs.add(folder)
             report(Busy("waiting for the free baseline"))
             prepared = finish_validation()
-        sample = draft.sample
+        sample, other_sizes = draft.sample, draft.other_sizes
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -217,6 +220,7 @@ def plan(  # noqa: PLR0915  # the steps read best in one place
             has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
             sample=sample,
             graphs=program.graphs,
+            other_sizes=other_sizes,
         )
 
 
@@ -241,12 +245,14 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
 
     split = draft.split
     assert split is not None
+    rows = tuple(split.validation[:MAX_ASSESSED_ROWS].tolist())
     validation = Validation(
         dataset=draft.provenance.get("dataset", ""),
-        rows=tuple(split.validation[:MAX_ASSESSED_ROWS].tolist()),
+        rows=rows,
         design_effect=design_effect(Counter(split.keys[split.validation].tolist())),
         share=request.training.validation_split,
         speakers=split.speakers,
+        speaker_names=tuple(split.speaker_names[row] for row in rows) if split.speaker_names else (),
         caveat=split.caveat,
         # The free model ignores --balance-by, and would win on held-out rows that are not balanced either.
         may_export_baseline=request.model == AUTO_MODEL and not request.training.balance_by,

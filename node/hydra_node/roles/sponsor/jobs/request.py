@@ -142,5 +142,5 @@ class JobRequest(Options):
         self.training.reject_changed(
             "your own module", "task", "lora", "head_only", "max_length", "image_size", "balance_by"
         )
-        self.training.reject_changed("your own module", "target_language", "max_seconds")
+        self.training.reject_changed("your own module", "target_language")
         self.columns.reject_changed("your own module")

@@ -30,7 +30,7 @@ from hydra_node.roles.sponsor.jobs.price import Quote, quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system.terminal import pluralize
 
-_MAIN_LINES = ("data", "model", "baseline", "time", "local", "cost")
+_MAIN_LINES = ("data", "model", "baseline", "time", "sizes", "local", "cost")
 """The labels of the lines that every plan shows. The others are shown on request, and `_RISKS` become warnings."""
 _RISKS = ("risk", "poison", "decline")
 
@@ -39,6 +39,7 @@ def show_local(request: JobRequest, plan: JobPlan, report: Listener) -> Plan:
     """Report and return the plan of a run on this machine."""
     lines = _describe_training(request, plan, "they stay on this machine")
     lines["time"] = f"about {_local_duration(plan)} on one core"
+    lines["sizes"] = _describe_sizes(plan, _local_duration(plan))
     lines["cost"] = "nothing"
     return _show(request, plan, lines, report, is_paid=False)
 
@@ -203,6 +204,7 @@ def _describe_swarm(
     lines = {
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one core here",
+        "sizes": _describe_sizes(plan, _duration(plan, needs)),
         "seats": _describe_seats(plan, needs, seated_needs),
         "or": alternative,
         "local": _compare_with_local(plan, needs, seated_needs),
@@ -225,6 +227,15 @@ def _describe_swarm(
     if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
         lines["hint"] = "for trainers on home links, `links='home'` needs a fraction of this traffic and disk"
     return lines
+
+
+def _describe_sizes(plan: JobPlan, duration: timedelta) -> str:
+    """Say what each size of Whisper would take, given the planned model's `duration`. Empty for other models."""
+    sizes = []
+    for name, relative_time, gigabytes in plan.other_sizes:
+        estimated = timedelta(seconds=round(duration.total_seconds() * relative_time))
+        sizes.append(f"{name} {estimated} in {gigabytes} GB")
+    return f"{', '.join(sizes)}; a larger --model makes fewer errors" if sizes else ""
 
 
 def _local_duration(plan: JobPlan) -> timedelta:

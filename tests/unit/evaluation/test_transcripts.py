@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.evaluation.word_error import count_errors, word_error
+from hydra_node.evaluation.transcripts import count_errors, word_error
 
 
 @pytest.mark.parametrize(

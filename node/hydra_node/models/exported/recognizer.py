@@ -1,0 +1,81 @@
+"""Transcribe recordings of any length with an exported Whisper model.
+
+Hydra scores a speech model with this module, and copies its code into the model's card and `predict.py`. The reported
+errors are therefore those that a user gets. For the same reason, the module must not import anything from Hydra.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+import av
+import numpy as np
+
+RATE = 16_000  # samples per second
+FRAME = RATE // 100  # the samples of 10 ms
+
+
+def read_sound(path: str) -> Any:
+    """Return the sound of a file as one channel of float32 samples at RATE."""
+    resampler = av.AudioResampler("flt", rate=RATE)
+    parts = []
+    with av.open(str(path)) as file:
+        for frame in file.decode(audio=0) if file.streams.audio else ():
+            parts += resampler.resample(frame)
+    if not parts:
+        raise ValueError("the file holds no sound")
+    parts += resampler.resample(None)
+    return np.concatenate([part.to_ndarray().reshape(part.samples, -1).mean(axis=1) for part in parts])
+
+
+def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
+    """Cut a long recording into pieces like the clips that the model was trained on, and drop long silences.
+
+    A model that has learned single sentences stops writing after about one. `lengths` is from its config.json.
+    """
+    if len(sound) <= lengths["longest_seconds"] * RATE:
+        return [sound]
+    frames = np.pad(sound, (0, -len(sound) % FRAME)).reshape(-1, FRAME)
+    decibels = 10 * np.log10(frames.var(axis=1) + 1e-10)
+    quiet, loud = np.percentile(decibels, [5, 99])
+    is_speech = decibels >= np.clip(quiet + 10, loud - 40, loud - 25)
+    # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
+    loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
+
+    pieces = []
+    pending = [(0, len(frames))]
+    wanted = 100 * lengths["longest_seconds"]
+    while pending:
+        start, end = pending.pop()
+        speech = start + np.flatnonzero(is_speech[start:end])
+        if not len(speech):
+            continue
+        first, last = speech[0], speech[-1]
+        if last - first > max(wanted, 30):
+            cut = first + 10 + loudness[first + 10 : last - 10].argmin()
+            is_pause = not is_speech[cut - 7 : cut + 8].any()
+            if is_pause or last - first > min(2900, 200 * lengths["longest_seconds"]):
+                pending += [(cut, end), (start, cut)]
+                wanted = 100 * lengths["usual_seconds"]
+                continue
+        pieces.append(sound[max(start, first - 40) * FRAME : min(end, last + 40) * FRAME])
+    return pieces
+
+
+def token_limit(piece: Any, lengths: dict[str, float]) -> int:
+    """Return the most tokens that a piece of sound can need. The limit ends a model that repeats itself."""
+    return min(440, 16 + round(lengths["tokens_per_second"] * len(piece) / RATE))
+
+
+def transcribe(model: Any, processor: Any, sounds: Sequence[Any]) -> list[str]:
+    """Return the transcript of each of the `sounds`, given a transformers model and its processor."""
+    lengths = model.config.clip_lengths
+    groups = [split_at_pauses(sound, lengths) for sound in sounds]
+    pieces = sorted((piece for group in groups for piece in group), key=len)
+    texts = {}
+    for start in range(0, len(pieces), 8):  # pieces of similar length take about equally many tokens
+        batch = pieces[start : start + 8]
+        inputs = processor(batch, sampling_rate=RATE, return_tensors="pt", return_attention_mask=True)
+        written = model.generate(**inputs, max_length=token_limit(batch[-1], lengths))
+        for piece, tokens in zip(batch, written, strict=True):
+            texts[id(piece)] = processor.decode(tokens[: token_limit(piece, lengths)], skip_special_tokens=True)
+    return ["".join(texts[id(piece)] for piece in group).strip() for group in groups]
