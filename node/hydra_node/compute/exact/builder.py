@@ -377,7 +377,25 @@ def matmul(left: Value, right: Value) -> Value:
         raise ValueError(f"matrices of the shapes {shapes[0]} and {shapes[1]} cannot be multiplied")
     if left.kind is not ValueKind.FLOAT or right.kind is not ValueKind.FLOAT:
         raise UnsupportedOperatorError("the model multiplies matrices of integers", remedy="convert them to float")
-    return left.builder.add(Operator.MATMUL, ValueKind.FLOAT, (*left.shape[:2], right.shape[1]), left, right)
+    # LoRA scales a wide gradient and then multiplies it with a narrow matrix. Scaling the product instead saves a pass
+    # over the gradient, and lets all products with that gradient share its quantized form.
+    shape = (*left.shape[:2], right.shape[1])
+    left, left_factor = _factor_out(left, math.prod(shape))
+    right, right_factor = _factor_out(right, math.prod(shape))
+    return left.builder.add(Operator.MATMUL, ValueKind.FLOAT, shape, left, right) * left_factor * right_factor
+
+
+def _factor_out(operand: Value, product_size: int) -> tuple[Value, Operand]:
+    """Split an operand with more than `product_size` elements into a tensor and a constant, which may be 1."""
+    builder = operand.builder
+    node = builder.nodes[operand.view.node]
+    if node.operator is not Operator.MULTIPLY or operand.view.size <= product_size:
+        return operand, 1
+    tensor, factor = node.operands
+    if builder.nodes[factor.node].operator is not Operator.CONSTANT or tensor.runs() != [(node.size, 1)]:
+        return operand, 1
+    unscaled = replace(operand.view, node=tensor.node, offset=tensor.offset + operand.view.offset)
+    return Value(builder, unscaled, operand.kind), Value(builder, View(factor.node, (), (), 0), operand.kind)
 
 
 def concat(parts: Sequence[Value], axis: int) -> Value:

@@ -375,6 +375,7 @@ class _Planner:
             return view.node if view.node in members else view
 
         pending = Counter(source(view) for member in members for view in self._nodes[member].operands)
+        only_read_here = {each for each in pending if isinstance(each, View) and self._is_last_use(each, pending[each])}
         unused = list(range(REGISTERS - 1, -1, -1))
         registers: dict[int | View, int] = {}
         steps: list[Step] = []
@@ -387,7 +388,12 @@ class _Planner:
                     steps.append(Load(registers[each], self._elements(each)))
             place = None
             if self._reads[member] > pending[member]:
-                place = self._allocate(member, 4 * node.size)
+                # Overwriting an operand that is no longer needed spares the processor fetching the result's memory.
+                spent = [each for each in only_read_here if each in sources and pending[each] == sources.count(each)]
+                if spent:
+                    place = self._places[member] = self._places.pop(min(each.node for each in spent))
+                else:
+                    place = self._allocate(member, 4 * node.size)
             registers[member] = unused.pop()
             dtype = self._nodes[node.operands[-1].node].dtype if node.operands else node.dtype
             operands = tuple(registers[each] for each in sources)
@@ -397,6 +403,12 @@ class _Planner:
                 if pending[each] == 0:
                     unused.append(registers[each])
         self._emit(Map(self._nodes[members[-1]].size, steps))
+
+    def _is_last_use(self, view: View, reads: int) -> bool:
+        """Return whether a view covers a result in the arena in order, and so many `reads` are all that remain of it."""
+        place = self._places.get(view.node)
+        is_whole = view.is_all_of(self._nodes[view.node])
+        return place is not None and place.slot == ARENA and is_whole and self._reads[view.node] == reads
 
     def _emit_concat(self, node: Node, result: Place) -> None:
         strides = contiguous_strides(node.shape)
