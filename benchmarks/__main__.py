@@ -107,6 +107,12 @@ BENCHMARKS = (
         datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
     ),
     Benchmark("speech", "the word error of new speakers after buying voices", datasets=(data.SPOKEN_DIGITS,)),
+    Benchmark(
+        "recognizer",
+        "a speech recognizer from one machine, against transformers and PEFT",
+        options=("--epochs", "2"),
+        datasets=(data.READ_SENTENCES,),
+    ),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
     Benchmark("hate_speech", "what moderation misses, and what it flags falsely", datasets=(data.TWEETS,)),
 )

@@ -5,7 +5,7 @@
 Each file or folder is a case. For each seed, its distinct rows are shuffled, a test set is put aside, and N of the rest
 are the user's data. The planner makes a default job for home links from them, and equal trainers run it in this
 process, in exact arithmetic. The metric is that of the task, on the test set: `accuracy`, `rmse`, `bits_per_byte` or
-`word_error`. DATA may be several files joined by a plus sign, which are one case.
+`character_error`. DATA may be several files joined by a plus sign, which are one case.
 
 - `baseline` is the best free model, from `support.free_baselines`: gradient boosting for tables, and otherwise frozen
   embeddings or character n-grams. It learns from all N rows. For a model that writes text, it is the untrained one.
@@ -72,7 +72,7 @@ EVALUATIONS = 10
 TIMED_STEPS = 6  # of one home alone; the first loads the kernels
 UNITS = {
     "accuracy": "share",
-    "word_error": "share",
+    "character_error": "share",
     "bits_per_byte": "bits",
     "time": "s",
     "time to target": "s",

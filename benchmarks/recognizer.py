@@ -59,7 +59,7 @@ def cpu_seconds() -> float:
 
 def train_with_hydra(data: Path, export: Path, epochs: float | None) -> None:
     length = ["--epochs", str(epochs)] if epochs else []
-    command = [
+    command: list[str | Path] = [
         Path(sys.executable).with_name("hydra-node"),
         "job",
         "create",

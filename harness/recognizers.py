@@ -104,7 +104,7 @@ def errors_in_use(export: Path, test: Recordings, scratch: Path) -> dict[str, fl
     which does not trim it. `joined` is that of `predict.py` on one recording of the first clips with short pauses, and
     `separate` that of the same clips one by one.
     """
-    sounds = list(map(recognizer.read_sound, test.paths))
+    sounds = [recognizer.read_sound(str(path)) for path in test.paths]
     random = np.random.default_rng(0)
 
     def save(name: str, parts: Sequence[Any], pause_seconds: float) -> Path:
@@ -117,7 +117,11 @@ def errors_in_use(export: Path, test: Recordings, scratch: Path) -> dict[str, fl
     delayed = [save(f"delayed-{number}.wav", [sound], SILENCE_SECONDS) for number, sound in enumerate(sounds)]
     model = transformers.WhisperForConditionalGeneration.from_pretrained(export, dtype=torch.float32)
     generate = in_transformers(model, transformers.WhisperProcessor.from_pretrained(export))
-    command = [sys.executable, export / "predict.py", save("joined.wav", sounds[:JOINED_CLIPS], PAUSE_SECONDS)]
+    command: list[str | Path] = [
+        sys.executable,
+        export / "predict.py",
+        save("joined.wav", sounds[:JOINED_CLIPS], PAUSE_SECONDS),
+    ]
     joined = subprocess.run(command, check=True, stdout=subprocess.PIPE, encoding="utf-8").stdout
     as_on_the_card, with_defaults = in_faster_whisper(export)
     return {
@@ -177,7 +181,7 @@ def train_plainly(train: Recordings, epochs: float, note: Callable[[str], None])
 
 
 def _features(processor: Any, paths: Sequence[Path]) -> Any:
-    sounds = list(map(recognizer.read_sound, paths))
+    sounds = [recognizer.read_sound(str(path)) for path in paths]
     return processor(sounds, sampling_rate=recognizer.RATE, return_tensors="pt").input_features
 
 
@@ -187,5 +191,5 @@ def _run_card(folder: Path, blocks: int) -> dict[str, Any]:
     card = (folder / "README.md").read_text(encoding="utf-8")
     with chdir(folder):
         for code in re.findall(r"```python\n(.*?)```", card, re.DOTALL)[:blocks]:
-            exec(code, names)  # noqa: S102  the card is what is being tried
+            exec(code, names)
     return names

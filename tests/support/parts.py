@@ -39,6 +39,7 @@ SUITES = (
     Suite("readme", ("tests/integration/docs/test_readme.py",)),
     Suite("speech", ("tests/integration/docs/test_speech.py",)),
     Suite("finetune", ("tests/integration/finetune",), parts=2, splits_files=True),
+    Suite("recognizer", ("tests/integration/finetune/test_recognizer.py",), parts=2, splits_files=True),
     Suite("compute", ("tests/integration/compute",), parts=2, splits_files=True),
     Suite("chain", ("tests/integration/chain", "tests/integration/devnet")),
     Suite("hosting", ("tests/integration/hosting", "tests/attacks/test_host.py")),

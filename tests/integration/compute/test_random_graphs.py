@@ -7,6 +7,7 @@ from harness.browser_engine import Brand, browser_engine
 from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.fused import executor as fused
+from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.graph import Operator
 from hydra_node.gateway.compute.download import Check, prepare_download
 from tests.support import browser_job
@@ -38,6 +39,12 @@ def test_the_graphs_use_every_operator():
 def test_the_fused_kernels_agree(expected, monkeypatch, threads):
     monkeypatch.setattr(fused, "OPERATIONS_PER_THREAD", 1)  # or such small graphs would use one thread
     assert [seed for seed in SEEDS if digests(seed, "cpu", threads) != expected[seed]] == []
+
+
+@pytest.mark.timeout(900)
+def test_compiled_chains_agree(expected, monkeypatch):
+    monkeypatch.setattr(planner, "_MIN_COMPILED_WORK", 0)
+    assert [seed for seed in SEEDS[: GRAPHS // 4] if digests(seed, "cpu") != expected[seed]] == []
 
 
 @pytest.fixture(scope="module")

@@ -7,6 +7,7 @@ from hydra_node.evaluation import statistics
 from hydra_node.evaluation.assessment import assess
 from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict, predict_label
 from hydra_node.evaluation.results import Assessment, Baseline, Validation
+from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.evaluation.validation_text import conclude, describe_assessment, describe_examples
 
 SCORE = Estimate(0.75, 0.7, 0.8, 300)
@@ -131,3 +132,27 @@ def test_an_export_that_may_only_know_the_common_class_says_so() -> None:
         free = Baseline(method="trees", metric=Metric.ACCURACY, score=SCORE, held_out=SCORE, commonest_share=share)
         found = assess(Metric.ACCURACY, Validation(baseline=free, may_export_baseline=True), rows, rows)
         assert found and ("most common class scores" in "".join(found.caveats)) is is_warned
+
+
+@pytest.mark.parametrize(("accuracy", "exports_trained"), [(0.97, True), (0.8, False)])
+def test_a_slight_lead_must_outweigh_what_the_free_model_gains_from_the_held_out_rows(accuracy, exports_trained):
+    score = Estimate(accuracy, None, None, 1000)
+    free = Baseline(method="frozen embeddings", metric=Metric.ACCURACY, score=score, held_out=score, fitted_rows=1000)
+    trained, reference = (answers([side] * 2 + [True] * 98) for side in (True, False))
+    found = assess(Metric.ACCURACY, Validation(baseline=free, may_export_baseline=True), trained, reference)
+    assert found and found.exports_baseline is not exports_trained
+
+
+def test_speech_is_reported_for_both_models_by_speaker_with_its_loops() -> None:
+    def heard(*texts: str) -> list[Prediction]:
+        return [Prediction(*count_character_errors("ab cd", text), text, "ab cd") for text in texts]
+
+    trained = heard("ab cd", "ab cx", "ab " * 9, "ab cd")
+    held_out = Validation(speaker_names=("ann", "ann", "bo", "bo"))
+    found = assess(Metric.CHARACTER_ERROR, held_out, trained, heard("x", "y", "xb cd", "z"))
+    assert found
+    _, overall, before, weakest, _, strongest, *_ = describe_assessment(found)
+    assert overall.startswith("trained model: character error") and "repeats itself on 1 of 4 clips" in overall
+    assert before.startswith("untrained model: character error 80.0% (") and "word error 87.5% (" in before
+    assert weakest.startswith("speaker=bo, trained model") and "1 of 2 clips" in weakest
+    assert strongest.startswith("speaker=ann, trained model: character error 10.0% (")

@@ -180,6 +180,12 @@ def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
     torch.testing.assert_close(for_phones, token_loss(logits, targets))
     assert max(heights) == 4
 
+    heights.clear()
+    responses = targets.where(torch.arange(7) >= torch.tensor([[4], [6], [7]]), -100)
+    with_slots = vocabulary.next_token_loss(model, tokens, responses, slots=3)
+    torch.testing.assert_close(with_slots, token_loss(logits, responses))
+    assert sum(heights) == 9
+
 
 def test_a_model_whose_decoder_is_its_output_layer_gets_its_loss_as_a_whole(monkeypatch):
     monkeypatch.setattr(vocabulary, "CHUNK_TOKENS", 8)

@@ -4,8 +4,8 @@ Attention compares every query with every key, so its time and memory grow with 
 queries needs only its own rows of that square (Rabe and Staats 2021, arXiv 2112.05682), and only the keys that the mask
 lets it see. For a causal mask that skips nearly half of the work, and for a sliding window more.
 
-The scores of a long sequence do not fit in a processor's cache, so each pass over them is slow. `_Attention` needs three
-fewer passes than torch's own operators do.
+The scores of a long sequence do not fit in a processor's cache, so each pass over them is slow. `_Attention` needs
+three fewer passes than torch's own operators do.
 """
 
 import math

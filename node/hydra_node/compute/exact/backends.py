@@ -56,5 +56,5 @@ def memory_bytes(
     plans = [planner.plan(graph, frozen_names, encodings, cache_weights=cache_weights) for graph in graphs]
     derived = {slot for plan in plans for slot in plan.slots if isinstance(slot, planner.DerivedWeight)}
     arena = max((plan.arena_bytes for plan in plans), default=0)
-    code = sum(2 * plan.code.nbytes for plan in plans)  # an executor links a copy
+    code = sum(plan.code.nbytes for plan in plans)
     return arena + code + sum(weight.nbytes for weight in derived)

@@ -136,7 +136,7 @@ class Image:
         routines = []
         for plan in plans:
             buffers = [arena, self.put(plan.literals), *(addresses[slot] for slot in plan.slots)]
-            routines.append(put_routine(plan.code, plan.instructions, buffers))
+            routines.append(put_routine(plan.portable_code(), plan.instructions, buffers))
         return routines
 
     def _put_weights(self, arrays: Mapping[Slot, Array]) -> dict[Slot, int]:

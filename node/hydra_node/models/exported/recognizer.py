@@ -36,8 +36,8 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
         return [sound]
     frames = np.pad(sound, (0, -len(sound) % FRAME)).reshape(-1, FRAME)
     decibels = 10 * np.log10(frames.var(axis=1) + 1e-10)
-    quiet, loud = np.percentile(decibels, [5, 99])
-    is_speech = decibels >= np.clip(quiet + 10, loud - 40, loud - 25)
+    quiet, loud = np.percentile(decibels, [5, 99.9])
+    is_speech = decibels > max(-90, np.clip(quiet + 10, loud - 45, loud - 25))
     # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
     loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
 

@@ -1,5 +1,8 @@
 """Gradient computation, training state and checkpoints."""
 
+import contextvars
+import threading
+from concurrent.futures import CancelledError
 from typing import Any
 
 import msgspec
@@ -23,6 +26,8 @@ from hydra_node.compute.engine.model import (
 )
 from hydra_node.compute.engine.serialization import save
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.exact.execution import cancellation_check
+from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.errors import HydraError
 from tests.support.training.digits import digits_samples, digits_spec, labeled
 from tests.support.training.programs import (
@@ -84,6 +89,50 @@ def test_threads_the_reference_and_separate_micro_batches_give_the_same_bits() -
         add_gradients(model.size, map(model.micro_gradient, program.micro_batches(samples))),
     ]
     assert len({(result.vector.tobytes(), result.loss, result.trace.tobytes()) for result in results}) == 1
+
+
+@pytest.fixture
+def computing_threads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Give even tiny micro-batches to threads, and return the list of the threads that have run one."""
+    threads = []
+    run = fused._run
+
+    def record(*arguments: Any) -> None:
+        threads.append(threading.get_ident())
+        run(*arguments)
+
+    monkeypatch.setattr("hydra_node.compute.engine.model.MIN_THREAD_OPERATIONS", 0)
+    monkeypatch.setattr(fused, "_run", record)
+    return threads
+
+
+@pytest.mark.parametrize(("free_bytes", "takes_whole_ones"), [(1e9, True), (0, False)])
+def test_threads_take_whole_micro_batches_if_memory_allows(
+    computing_threads: list[int], free_bytes: float, takes_whole_ones: bool
+) -> None:
+    program = digits_program(dropout=0.3)
+    samples = DATA.draw_first(program.spec, 70)
+    alone, shared = FlatModel.of(program), FlatModel.of(program, threads=3, free_bytes=free_bytes)
+    expected = alone.gradient(samples)
+    computing_threads.clear()
+    result = shared.gradient(samples)
+    assert (threading.get_ident() not in computing_threads) is takes_whole_ones
+    assert (result.vector.tobytes(), result.trace.tobytes()) == (expected.vector.tobytes(), expected.trace.tobytes())
+    assert result.loss == expected.loss and list(shared.score_each(samples)) == list(alone.score_each(samples))
+
+
+def test_a_cancellation_reaches_the_threads_that_take_whole_micro_batches(computing_threads: list[int]) -> None:
+    model = FlatModel.of(digits_program(), threads=2)
+
+    def cancel() -> None:
+        raise CancelledError
+
+    context = contextvars.copy_context()
+    context.run(cancellation_check.set, cancel)
+    computing_threads.clear()
+    with pytest.raises(CancelledError):
+        context.run(model.gradient, DATA.read_all())
+    assert not computing_threads
 
 
 def test_first_gradient_notices_one_wrong_bit_but_not_the_schedule() -> None:

@@ -13,7 +13,7 @@ def assembly_of_product(triple: str, processor: str) -> str:
     binding.initialize_all_asmprinters()
     source = ir.Module()
     source.triple = triple
-    function = ir.Function(source, ir.FunctionType(ir.VoidType(), [ir.IntType(64)] * 5), "product")
+    function = ir.Function(source, ir.FunctionType(ir.VoidType(), [ir.IntType(64)] * 7), "product")
     builder = ir.IRBuilder(function.append_basic_block())
     kernels.multiply_panels(*(simd.Register(builder, argument) for argument in function.args))
     builder.ret_void()

@@ -1,5 +1,7 @@
 """Every operator is close to float64, and has the same bits in both implementations, for any values and layout."""
 
+import math
+
 import numpy as np
 import pytest
 from hypothesis import given, settings
@@ -10,6 +12,7 @@ from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, concat, elementwise, gather, matmul, scatter_add, where
 from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.fused import executor as fused
+from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
 from tests.support.exact.comparison import run_everywhere
 
@@ -221,6 +224,7 @@ def test_any_graph_has_the_same_bits_on_any_number_of_threads(random, side):
     expected = executor(builder.constants, REFERENCE).run(graph, {})
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(fused, "OPERATIONS_PER_THREAD", 1)
+        patch.setattr(planner, "_MIN_COMPILED_WORK", math.inf)  # every random chain is new, and compiling it is slow
         for threads in (1, 3):
             outputs = executor(builder.constants, threads=threads).run(graph, {})
             assert {name: each.tobytes() for name, each in outputs.items()} == {

@@ -40,7 +40,7 @@ class FusedExecutor(Executor):
         self._cache_weights = cache_weights
         self._arena = _allocate(0)
         self._derived: dict[DerivedWeight, Array] = {}
-        self._linked = weakref.WeakKeyDictionary[Graph, Array]()
+        self._linked = weakref.WeakSet[Graph]()
         self._chains: set[Chain] = set()
         self._preparing = threading.Lock()  # the copies that `accumulate_each` makes share all of the above
 
@@ -90,10 +90,11 @@ class FusedExecutor(Executor):
             self._reserve(plan.arena_bytes)
             buffers = [self._arena, plan.literals, *(self._buffer(slot, arrays, totals) for slot in plan.slots)]
             if graph not in self._linked:
-                self._linked[graph] = self._link(plan)
+                self._link(plan)
+                self._linked.add(graph)
         threads = min(self._threads, 1 + graph.operations // OPERATIONS_PER_THREAD)
         count = pieces(plan.instructions, 1 + graph.operations // OPERATIONS_PER_PART)
-        for code in _parts(self._linked[graph], plan.instructions, count):
+        for code in _parts(plan, count):
             cancellation_check.get()()
             _run(code, count, buffers, threads)
 
@@ -105,15 +106,13 @@ class FusedExecutor(Executor):
             self._arena = _allocate(0)  # frees the old one first
             self._arena = _allocate(arena_bytes)
 
-    def _link(self, plan: planner.ExecutionPlan) -> Array:
-        """Return a plan's code with the addresses of its compiled chains, as far as MAX_COMPILED_STEPS allows."""
+    def _link(self, plan: planner.ExecutionPlan) -> None:
+        """Put the addresses of a plan's compiled chains into its code, as far as MAX_COMPILED_STEPS allows."""
         for chain in plan.chains:
             if sum(map(len, self._chains)) + len(chain) <= MAX_COMPILED_STEPS:
                 self._chains.add(chain)
-        code = plan.code.copy()  # a gateway sends the plan's own code to browsers
         for chain, address in jit.compile_chains(each for each in plan.chains if each in self._chains).items():
-            code[plan.chains[chain]] = address
-        return code
+            plan.code[plan.chains[chain]] = address
 
     def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Array:
         match slot:
@@ -129,16 +128,16 @@ class FusedExecutor(Executor):
         return self._derived[slot]
 
 
-def _parts(code: Array, instructions: int, count: int) -> Iterator[Array]:
+def _parts(plan: planner.ExecutionPlan, count: int) -> Iterator[Array]:
     """Yield the code of `count` instructions at a time."""
     start = 0
-    for _ in range(count, instructions, max(1, count)):
+    for _ in range(count, plan.instructions, max(1, count)):
         end = start
         for _ in range(count):
-            end += code[end]  # an instruction begins with its length
-        yield code[start:end]
+            end += plan.code[end]  # an instruction begins with its length
+        yield plan.code[start:end]
         start = end
-    yield code[start:]
+    yield plan.code[start:]
 
 
 def _pack(slot: PackedWeight, weight: Frozen) -> Array:

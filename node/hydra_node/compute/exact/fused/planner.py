@@ -145,12 +145,19 @@ class ExecutionPlan(Layout):
         code: The instructions as int64 `words`, which take a fraction of the memory of their objects.
         instructions: Their number.
         chains: The elementwise chains that are worth compiling, those with the most work first. Each has the indices
-            in `code` at which an executor may put the address of its compiled function.
+            in `code` at which an executor puts the address of its compiled function.
     """
 
     code: Array
     instructions: int
     chains: Mapping[Chain, Sequence[int]]
+
+    def portable_code(self) -> Array:
+        """Return a copy of `code` for another process, such as a browser, without any address of a compiled chain."""
+        code = self.code.copy()
+        for indices in self.chains.values():
+            code[indices] = 0
+        return code
 
 
 class _Weights(NamedTuple):
@@ -405,7 +412,7 @@ class _Planner:
         self._emit(Map(self._nodes[members[-1]].size, steps))
 
     def _is_last_use(self, view: View, reads: int) -> bool:
-        """Return whether a view covers a result in the arena in order, and so many `reads` are all that remain of it."""
+        """Return whether a view covers a result in the arena in order, and only so many `reads` of that remain."""
         place = self._places.get(view.node)
         is_whole = view.is_all_of(self._nodes[view.node])
         return place is not None and place.slot == ARENA and is_whole and self._reads[view.node] == reads

@@ -62,9 +62,8 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
 
         async def work(report: Listener) -> Plan:
             async with open_store(session, inputs, store) as ipfs:
-                return summary.show_local(
-                    request, await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False), report
-                )
+                planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
+                return summary.show_local(request, planned, report, _count_threads(session))
 
         return session.run(work)
 
@@ -73,8 +72,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
     """Plan a request, train it, and save the model as `out`. Another call resumes."""
     request = _for_this_machine(session, request)
     check_out(request, out)
-    setting = config.current(session.config.home).get("threads")
-    threads = config.parse_setting("threads", setting) if setting else joblib.cpu_count()
+    threads = _count_threads(session)
     inputs = resolve_inputs(session, request)
     confirm_data(session, inputs)
 
@@ -86,7 +84,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
             with _locked(folder), if_interrupted(report, hint):
                 spec = _first_spec(folder, planned.spec)
-                summary.show_local(request, planned._replace(spec=spec), report)
+                summary.show_local(request, planned._replace(spec=spec), report, threads)
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
                 exported = await _measure_and_export(ipfs, trained, inputs, out, report)
@@ -132,6 +130,13 @@ def _train(
     else:
         checkpoint = store_kept(ipfs, spec, folder, step)
     return TrainedModel(None, spec, checkpoint, validation=validation, step=step, curve=curve)
+
+
+def _count_threads(session: Session) -> int:
+    """Return the threads of a local run: one for each core, unless the setting `threads` says otherwise."""
+    setting = config.current(session.config.home).get("threads")
+    threads: int = config.parse_setting("threads", setting) if setting else joblib.cpu_count()
+    return threads
 
 
 def _for_this_machine(session: Session, request: JobRequest) -> JobRequest:

@@ -35,11 +35,14 @@ _MAIN_LINES = ("data", "model", "baseline", "time", "sizes", "local", "cost")
 _RISKS = ("risk", "poison", "decline")
 
 
-def show_local(request: JobRequest, plan: JobPlan, report: Listener) -> Plan:
-    """Report and return the plan of a run on this machine."""
+def show_local(request: JobRequest, plan: JobPlan, report: Listener, threads: int) -> Plan:
+    """Report and return the plan of a run on so many `threads` of this machine."""
     lines = _describe_training(request, plan, "they stay on this machine")
-    lines["time"] = f"about {_local_duration(plan)} on one core"
-    lines["sizes"] = _describe_sizes(plan, _local_duration(plan))
+    micro_batches = math.ceil(plan.spec.global_batch / plan.spec.inner_steps / plan.micro_batch)
+    cores = min(threads, micro_batches)  # further threads share a micro-batch, which gains little
+    duration = _local_duration(plan, cores)
+    lines["time"] = f"about {duration} on {pluralize(cores, 'core')}"
+    lines["sizes"] = _describe_sizes(plan, duration)
     lines["cost"] = "nothing"
     return _show(request, plan, lines, report, is_paid=False)
 
@@ -238,8 +241,8 @@ def _describe_sizes(plan: JobPlan, duration: timedelta) -> str:
     return f"{', '.join(sizes)}; a larger --model makes fewer errors" if sizes else ""
 
 
-def _local_duration(plan: JobPlan) -> timedelta:
-    return timedelta(seconds=math.ceil(plan.spec.steps * plan.spec.global_batch / plan.samples_per_s))
+def _local_duration(plan: JobPlan, cores: int = 1) -> timedelta:
+    return timedelta(seconds=math.ceil(plan.spec.steps * plan.spec.global_batch / plan.samples_per_s / cores))
 
 
 def _duration(plan: JobPlan, needs: ResourceEstimate) -> timedelta:

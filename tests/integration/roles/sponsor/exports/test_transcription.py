@@ -3,6 +3,7 @@
 import json
 import re
 
+import numpy as np
 import pytest
 import torch
 import transformers
@@ -29,9 +30,12 @@ def spoken(workshop, text, seconds=1.5):
 
 
 def run_card(recipe, base=""):
+    """Run the card's code for transformers, and not that for faster-whisper."""
     names = {}
     for code in re.findall(r"```python\n(.*?)```", describe_usage(recipe), re.DOTALL):
-        exec(code.replace('"BASE MODEL"', repr(str(base))), names)
+        if "faster_whisper" not in code:
+            exec(code.replace('"BASE MODEL"', repr(str(base))), names)
+            names.setdefault("exported", names["model"])
     return names
 
 
@@ -44,16 +48,15 @@ def test_one_long_clip_does_not_lengthen_the_others_and_nothing_is_cut(workshop,
     rows = [spoken(workshop, "yes")] * 60 + [spoken(workshop, *each) for each in [("no", 20), (" ",), ("<|en|>",)]]
     drafted = workshop.draft(base, rows, target_language="en")
 
-    assert drafted.feeds[0].shape == (80, 200)
-    assert drafted.lengths.total() == 60
-    for reason in ("clip is longer than 2 seconds", "transcript is empty", "transcript spells out"):
+    assert drafted.lengths == {89: 60, 1014: 1}  # positions of 20 ms
+    for reason in ("transcript is empty", "transcript spells out"):
         assert f"1 row skipped because the {reason}" in "\n".join(workshop.notes)
 
 
 @pytest.mark.slow
 def test_every_way_to_run_a_strangers_export_gives_the_trained_words(workshop, base, monkeypatch, caplog):
-    rows = [spoken(workshop, text) for text in PITCHES]
-    drafted = workshop.draft(base, rows * 4, steps=80, batch=4, lr=0.01, validation_split=0, target_language="de")
+    rows = [spoken(workshop, text, 1 + take / 32) for text in PITCHES for take in range(32)]
+    drafted = workshop.draft(base, rows, steps=80, batch=4, lr=0.01, validation_split=0, target_language="de")
     out = workshop.finish(drafted, is_own=False)
     assert "leaves out" not in caplog.text
     clips = [tone(hertz, 1.5) for hertz in PITCHES.values()]
@@ -71,28 +74,29 @@ def test_every_way_to_run_a_strangers_export_gives_the_trained_words(workshop, b
     (workshop.root / "a.flac").write_bytes(recording(tone(200, 1.5, 48_000), "flac", "flac", rate=48_000, channels=2))
     transcribe = run_card(drafted.recipe)["predict"]
     assert transcribe(workshop.root / "a.flac") == "a: b"
-    with pytest.warns(UserWarning, match="longer than the model's 2 s"):
-        transcribe(workshop.root / spoken(workshop, "છ", 3)["file_name"])
+    (workshop.root / "long.wav").write_bytes(recording(np.concatenate([*clips[:1], tone(0, 40), *clips[1:]])))
+    assert transcribe(workshop.root / "long.wav") == "a: b છ"
 
-    tested = [(clips[0], "A, c d."), (clips[1], "છ"), (clips[1], "..."), (tone(3000, 6), "છ છ છ")]
+    tested = [(clips[0], "A, c d."), (clips[1], "છ"), (clips[1], "...")]
     [recorded] = with_role(drafted.recipe.columns, "input")
     scores = predict(out, drafted.recipe, ({recorded.name: clip, "text": text} for clip, text in tested))
-    assert [(each.total, each.size) for each in scores if each.size] == [(2, 3), (0, 1), (0, 3)] and not scores[2].size
+    assert [(each.total, each.size) for each in scores if each.size] == [(3, 5), (0, 1)] and not scores[2].size
 
 
 @pytest.mark.slow
-def test_the_adapter_fits_the_base_model_and_a_later_job_can_widen_the_window(workshop, base, monkeypatch):
-    drafted = workshop.draft(base, [spoken(workshop, text) for text in PITCHES], lora=2, target_language="zh")
+def test_the_adapter_fits_the_base_model_and_a_later_job_keeps_language_and_letters(workshop, base, monkeypatch):
+    drafted = workshop.draft(base, [spoken(workshop, text) for text in PITCHES] * 4, lora=2, target_language="zh")
     program = workshop.compile(drafted)
     out = workshop.export(program, workshop.disturb(program))
     monkeypatch.chdir(out)
     card = run_card(drafted.recipe, base)
-    torch.testing.assert_close(card["model"].merge_and_unload().state_dict(), card["transcribe"].model.state_dict())
+    torch.testing.assert_close(card["model"].merge_and_unload().state_dict(), card["exported"].state_dict())
 
-    widened = workshop.draft(out, [spoken(workshop, "yes", 4)]).module
-    positions = transformers.AutoModel.from_pretrained(base).encoder.embed_positions.weight
-    torch.testing.assert_close(widened.get_encoder().embed_positions.weight, positions[:250])
-    assert widened.generation_config.language == "zh"
+    continued = workshop.draft(out, [spoken(workshop, "yes", 1)] * 4).module
+    tokenizer = transformers.AutoTokenizer.from_pretrained(out)
+    allowed = set(range(len(tokenizer))) - set(continued.generation_config.suppress_tokens)
+    assert {"a", ":", "y"} <= set(tokenizer.convert_ids_to_tokens(list(allowed))) and len(allowed) < 20
+    assert continued.generation_config.language == "zh" and continued.config.clip_lengths["longest_seconds"] == 1.5
 
 
 @pytest.mark.slow
@@ -108,15 +112,15 @@ def test_a_model_or_language_that_does_not_fit_is_refused(workshop, base):
 
 
 @pytest.mark.slow
-def test_a_job_on_speech_needs_no_model_and_its_card_has_the_word_error_by_group(workshop, base, monkeypatch):
+def test_a_job_on_speech_needs_no_model_and_its_card_has_the_errors_by_speaker(workshop, base, monkeypatch):
     monkeypatch.setattr(training_data, "SPEECH_MODEL", str(base))
     root = workshop.root
     (root / "a.json").write_text(json.dumps([spoken(workshop, text) for text in PITCHES] * 4))
     (root / "b.json").write_text(json.dumps([spoken(workshop, "yes") | {"speaker": name} for name in ("ann", "bo")]))
     client = Client(Config(home=root / "home"))
     training = TrainingOptions(steps=2)
-    request = JobRequest(data=root / "a.json", test=root / "b.json", group_by=["speaker"], training=training)
+    request = JobRequest(data=root / "a.json", test=root / "b.json", training=training)
 
     client.train_locally(request, root / "out")
     card = (root / "out/README.md").read_text(encoding="utf-8")
-    assert re.search(r"\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)
+    assert re.search(r"\| character error \|.*\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)

@@ -1,0 +1,47 @@
+"""The export of a default speech job works for pauses, for long recordings and in faster-whisper."""
+
+import csv
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from harness import data, recognizers
+from hydra_node import Client, Config, JobRequest
+from hydra_node.models.recipe import SPEECH_MODEL
+from tests.support.data import require_data
+from tests.support.hub import require_model
+
+pytestmark = pytest.mark.slow
+
+
+def check_uses(train: Path, test: recognizers.Recordings, scratch: Path, max_error: float) -> None:
+    require_model(SPEECH_MODEL)
+    Client(Config(home=scratch / "home")).train_locally(JobRequest(data=train), scratch / "model")
+    errors = recognizers.errors_in_use(scratch / "model", test, scratch)
+    print(errors)
+    assert errors["recorded"] <= max_error
+    assert errors["delayed"] <= errors["recorded"] + 0.02
+    assert errors["faster-whisper"] <= errors["recorded"] + 0.02
+    assert errors["joined"] <= errors["separate"] + 0.05
+
+
+@pytest.mark.timeout(1800)
+def test_single_words(tmp_path: Path) -> None:
+    folder = tmp_path / "digits"
+    with tarfile.open(require_data(data.SPOKEN_DIGITS)) as archive:
+        archive.extractall(folder, filter="data")
+    paths, texts = recognizers.list_recordings(folder)
+    with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
+        rows = [(path.name, text) for path, text in zip(paths[::5], texts[::5], strict=True)]
+        csv.writer(file).writerows([("file_name", "text"), *rows])
+    check_uses(folder, recognizers.Recordings(paths[1::15], texts[1::15]), tmp_path, max_error=0.05)
+
+
+@pytest.mark.timeout(3 * 3600)
+def test_sentences_of_a_language_that_whisper_hardly_knows(tmp_path: Path) -> None:
+    archive = data.find(data.READ_SENTENCES)
+    if archive is None:
+        pytest.skip(f"the dataset {data.READ_SENTENCES} is missing; harness/data.py says what it holds")
+    folder = recognizers.unpack(archive, tmp_path / "data")
+    check_uses(folder / "train", recognizers.list_recordings(folder / "test"), tmp_path, max_error=0.18)
