@@ -24,6 +24,7 @@ BASE_BYTES = 10**9  # for the libraries and the dataset's cache
 COMPILE_SECONDS = 1800.0  # for the kernels after an installation, or for a graph in a GPU's driver
 DRIVER_THREADS = 64  # with which a driver may compute or wait
 
+_CHAIN_SECONDS = 6.0  # the executor's limit on compiling a graph's elementwise chains, and the chain that exceeds it
 _SECONDS_PER_RUN = 5e-3  # of Python around a graph, and in addition for each of its weights:
 _SECONDS_PER_TENSOR = 1e-4
 _SECONDS_PER_SAMPLE = 0.1  # each may lie in another shard
@@ -69,7 +70,7 @@ class Allowance:
         """The bytes that the model may take, in addition to those for reading."""
         counted = self.spec.frozen_bytes + profiler.vector_bytes(self.spec.parameters, 0) + self.summary.working_bytes
         copies = 1 if self.worker.device == CPU else 2  # a device's memory may be the machine's
-        return MEMORY_TOLERANCE * copies * counted + spare_memory(self.worker.threads)
+        return MEMORY_TOLERANCE * (copies * counted + spare_memory(self.worker.threads))
 
     def seconds(self, buckets: Sequence[int]) -> float:
         """Return the CPU seconds for a gradient whose micro-batches have these buckets, including the reserve."""
@@ -80,8 +81,8 @@ class Allowance:
         overhead = _SECONDS_PER_RUN + _SECONDS_PER_TENSOR * (len(manifest.parameters) + len(manifest.frozen))
         running = threads * (TIME_TOLERANCE * counted + (1 + len(buckets)) * overhead)
 
-        # A graph's first run quantizes the frozen weights.
-        first_run = self.spec.frozen_bytes / _SLOWEST_LOADING + (0 if is_on_cpu else COMPILE_SECONDS)
+        # A graph's first run quantizes the frozen weights, and compiles.
+        first_run = self.spec.frozen_bytes / _SLOWEST_LOADING + (_CHAIN_SECONDS if is_on_cpu else COMPILE_SECONDS)
         return self.reserve + self.extra_seconds + running + first_run * len(set(buckets) - self._used_buckets)
 
     def charge(self, buckets: Sequence[int], spent: float) -> None:

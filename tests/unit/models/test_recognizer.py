@@ -5,7 +5,7 @@ import pytest
 
 from hydra_node.models.exported.recognizer import RATE, split_at_pauses
 
-LENGTHS = {"usual_seconds": 3.0, "longest_seconds": 6.0}
+LENGTHS = {"usual_seconds": 3.0, "longest_seconds": 6.0, "tokens_per_second": 10.0}
 RANDOM = np.random.default_rng(0)
 
 
@@ -27,7 +27,7 @@ def test_a_clip_like_those_of_the_training_stays_as_it_is():
     assert piece is clip
 
 
-@pytest.mark.parametrize("noise", [0, 0.002, 0.01])
+@pytest.mark.parametrize("noise", [0, 0.002, 0.04])
 def test_sentences_are_parted_at_their_pauses_and_long_silences_are_dropped(noise):
     sentences = [2.0, 5.0, 1.5, 2.5] * 5
     gaps = [0.3, 0.6, 40.0, 1.0] * 5
@@ -36,9 +36,11 @@ def test_sentences_are_parted_at_their_pauses_and_long_silences_are_dropped(nois
     assert spoken_seconds(pieces) == sentences and max(map(len, pieces)) < 6 * RATE
 
 
-def test_speech_without_any_pause_still_fits_the_window():
-    pieces = split_at_pauses(speech(100), LENGTHS | {"longest_seconds": 30.0})
-    assert sum(map(len, pieces)) == 100 * RATE and max(map(len, pieces)) <= 30 * RATE
+@pytest.mark.parametrize("pace", [5, 25])
+def test_speech_without_any_pause_still_fits_the_window_and_the_decoder(pace):
+    pieces = split_at_pauses(speech(100), LENGTHS | {"longest_seconds": 30.0, "tokens_per_second": pace})
+    seconds = [len(piece) / RATE for piece in pieces]
+    assert sum(seconds) == pytest.approx(100) and 1 < min(seconds) <= max(seconds) <= min(30, 440 / pace)
 
 
 def test_a_long_silence_has_no_transcript():

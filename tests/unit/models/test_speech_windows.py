@@ -44,4 +44,7 @@ def test_one_long_clip_adds_no_padding_to_the_others(seconds):
 def test_the_vocabulary_is_limited_only_if_new_sentences_need_no_new_tokens():
     spelled = [[token % 50 for token in range(start, start + 20)] for start in range(100)]
     assert choose_vocabulary(spelled) == set(range(50))
-    assert choose_vocabulary([[*each, 1000 + word] for word, each in enumerate(spelled)]) is None
+    with_new_words = [[*each, 1000 + word] for word, each in enumerate(spelled)]
+    assert choose_vocabulary(with_new_words) is None
+    assert choose_vocabulary(with_new_words * 30) is None, "thirty speakers have read the same sentences"
+    assert choose_vocabulary([*with_new_words, [1] * 50_000]) is None

@@ -35,27 +35,30 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
     if len(sound) <= lengths["longest_seconds"] * RATE:
         return [sound]
     frames = np.pad(sound, (0, -len(sound) % FRAME)).reshape(-1, FRAME)
-    decibels = 10 * np.log10(frames.var(axis=1) + 1e-10)
+    decibels = 10 * np.log10(np.convolve(frames.var(axis=1), np.full(5, 0.2))[2:-2] + 1e-10)
     quiet, loud = np.percentile(decibels, [5, 99.9])
-    is_speech = decibels > max(-90, np.clip(quiet + 10, loud - 45, loud - 25))
+    is_speech = decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))
     # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
     loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
+    # Longer speech is cut even without a pause. With its margins, it must fit Whisper's 30 s and 448 tokens.
+    most_frames = 100 * min(2 * lengths["longest_seconds"], 29, 400 / lengths["tokens_per_second"])
 
     pieces = []
     pending = [(0, len(frames))]
-    wanted = 100 * lengths["longest_seconds"]
+    wanted_frames = 100 * lengths["longest_seconds"]
     while pending:
         start, end = pending.pop()
         speech = start + np.flatnonzero(is_speech[start:end])
         if not len(speech):
             continue
         first, last = speech[0], speech[-1]
-        if last - first > max(wanted, 30):
-            cut = first + 10 + loudness[first + 10 : last - 10].argmin()
-            is_pause = not is_speech[cut - 7 : cut + 8].any()
-            if is_pause or last - first > min(2900, 200 * lengths["longest_seconds"]):
+        if last - first > max(min(wanted_frames, most_frames), 40):
+            edge = max(10, (last - first) // 10)
+            cut = first + edge + loudness[first + edge : last - edge].argmin()
+            is_pause = not is_speech[cut - 5 : cut + 6].any()
+            if is_pause or last - first > most_frames:
                 pending += [(cut, end), (start, cut)]
-                wanted = 100 * lengths["usual_seconds"]
+                wanted_frames = 100 * lengths["usual_seconds"]
                 continue
         pieces.append(sound[max(start, first - 40) * FRAME : min(end, last + 40) * FRAME])
     return pieces

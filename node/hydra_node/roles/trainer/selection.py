@@ -383,7 +383,8 @@ class JobFinder:
                 await asyncio.to_thread(pin_program if self._is_hosted else pin_inputs, self.host.ipfs, spec, tag)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
                 self.report(Notice(text, Topic.PREFETCHED, job=job_id))
-                if seconds_left > 0 and not (self._is_hosted or job_id in self._taken or self.options.pause_reason()):
+                # Loading beside a job that is being tried would distort the speed and the free memory measured for that.
+                if seconds_left > 0 and not (self._is_hosted or self._taken or self.options.pause_reason()):
                     seconds_left -= await self._preload(job_id, spec, seconds_left)
             except HydraError as error:  # if it persists, it is reported when the job has started
                 _log.info("job %d: not fetched in advance: %s", job_id, error)

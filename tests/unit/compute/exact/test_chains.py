@@ -14,17 +14,17 @@ from tests.support.exact.comparison import run_everywhere
 
 @pytest.fixture(autouse=True)
 def compiled(monkeypatch):
-    """Compile even the smallest chain, and return the list of those that executors have asked for."""
+    """Compile even the smallest chain, and return the list of those that executors have linked."""
     chains = []
-    compile_chains = jit.compile_chains
+    compile_chain = jit.compile_chain
 
-    def record(wanted):
-        addresses = compile_chains(wanted)
-        chains.extend(addresses)
-        return addresses
+    def record(chain):
+        address = compile_chain(chain)
+        chains.extend([chain] if address else [])
+        return address
 
     monkeypatch.setattr(planner, "_MIN_COMPILED_WORK", 0)
-    monkeypatch.setattr(jit, "compile_chains", record)
+    monkeypatch.setattr(jit, "compile_chain", record)
     return chains
 
 
@@ -60,9 +60,18 @@ def test_a_browser_gets_no_address_of_a_compiled_chain():
 
 
 def test_a_graph_of_many_different_chains_cannot_keep_the_compiler_busy(compiled, monkeypatch):
-    monkeypatch.setattr(fused, "MAX_COMPILED_STEPS", 20)
+    monkeypatch.setattr(fused, "COMPILE_SECONDS", 0.05)
     builder = Builder()
     values = builder.input("values", ValueKind.FLOAT, (40,))
     outputs = {str(count): sum([values] * count, start=values) for count in range(1, 30)}
     run_everywhere(builder.finish(outputs), {"values": np.arange(40, dtype=np.float32)})
-    assert 0 < sum(map(len, compiled)) <= 20
+    assert 0 < len(set(compiled)) < 20
+
+
+def test_a_chain_that_would_take_long_to_compile_is_interpreted(compiled):
+    builder = Builder()
+    values = builder.input("values", ValueKind.FLOAT, (40,))
+    for _ in range(60):
+        values = values.apply(Operator.SIN)
+    run_everywhere(builder.finish({"result": values}), {"values": np.arange(40, dtype=np.float32)})
+    assert max(map(len, compiled)) < 10

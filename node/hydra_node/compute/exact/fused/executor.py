@@ -10,6 +10,7 @@ import copy
 import functools
 import queue
 import threading
+import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -27,8 +28,11 @@ from hydra_node.compute.exact.weights import Frozen, codes_and_scales, compact_e
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 OPERATIONS_PER_PART = 1 << 35  # about a second. Compiled code notices neither Ctrl-C nor a canceled step.
-MAX_COMPILED_STEPS = 2048
-"""Bounds the time that a stranger's graphs can spend in the compiler to a few seconds. A transformer needs a third."""
+COMPILE_SECONDS = 3.0
+"""The CPU time after which an executor compiles no further chain, however many a stranger's graphs have.
+
+A transformer needs about one second. Since the interpreter gives the same bits, the limit may depend on the machine.
+"""
 
 
 class FusedExecutor(Executor):
@@ -41,7 +45,7 @@ class FusedExecutor(Executor):
         self._arena = _allocate(0)
         self._derived: dict[DerivedWeight, Array] = {}
         self._linked = weakref.WeakSet[Graph]()
-        self._chains: set[Chain] = set()
+        self._compile_seconds: dict[Chain, float] = {}
         self._preparing = threading.Lock()  # the copies that `accumulate_each` makes share all of the above
 
     def accumulate_each(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
@@ -107,12 +111,12 @@ class FusedExecutor(Executor):
             self._arena = _allocate(arena_bytes)
 
     def _link(self, plan: planner.ExecutionPlan) -> None:
-        """Put the addresses of a plan's compiled chains into its code, as far as MAX_COMPILED_STEPS allows."""
-        for chain in plan.chains:
-            if sum(map(len, self._chains)) + len(chain) <= MAX_COMPILED_STEPS:
-                self._chains.add(chain)
-        for chain, address in jit.compile_chains(each for each in plan.chains if each in self._chains).items():
-            plan.code[plan.chains[chain]] = address
+        """Put the addresses of a plan's compiled chains into its code, as far as COMPILE_SECONDS allow."""
+        for chain, indices in plan.chains.items():
+            if chain in self._compile_seconds or sum(self._compile_seconds.values()) < COMPILE_SECONDS:
+                started = time.thread_time()
+                plan.code[indices] = jit.compile_chain(chain)
+                self._compile_seconds.setdefault(chain, time.thread_time() - started)
 
     def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Array:
         match slot:

@@ -7,7 +7,8 @@ A stranger's graph decides only which of these fixed operations follow each othe
 remain data, so it cannot place bytes of its own choice in executable memory.
 """
 
-from collections.abc import Iterable, Sequence
+import functools
+from collections.abc import Sequence
 from typing import Any
 
 from llvmlite import binding, ir
@@ -22,37 +23,33 @@ from hydra_node.compute.exact.fused.simd import CHAIN_SIGNATURE, INTS, VECTOR_TY
 _INTERLEAVED = 2
 """Vectors in one pass of the loop. Each step waits for the one before, and meanwhile another vector can advance."""
 
-_addresses: dict[Chain, int] = {}
+MAX_INSTRUCTIONS = 2000
+"""LLVM's instructions in the longest chain that is compiled, which can take two seconds. A GELU has less than half."""
+
 _engines: list[Any] = []  # which own the compiled code
 
 
-def compile_chains(chains: Iterable[Chain]) -> dict[Chain, int]:
-    """Return the address of a function for each chain. A process compiles a chain once, in about 20 ms.
+@functools.cache
+def compile_chain(chain: Chain) -> int:
+    """Return the address of a chain's function, or 0 if the chain is too long. That usually takes about 30 ms.
 
-    A function takes the address of a table, and the numbers of rows and of columns to process. For each operand in
+    The function takes the address of a table, and the numbers of rows and of columns to process. For each operand in
     memory, the table holds two int64: the address of its first element, and the bytes from one row to the next.
     """
-    wanted = list(chains)
-    with global_compiler_lock:  # LLVM must not be used by two threads at once
-        missing = [chain for chain in wanted if chain not in _addresses]
-        if missing:
-            _addresses.update(zip(missing, _compile(missing), strict=True))
-        return {chain: _addresses[chain] for chain in wanted}
-
-
-def _compile(chains: Sequence[Chain]) -> list[int]:
     triple, processor, features = cpu_target.target_context.codegen().magic_tuple()
     module = ir.Module()
     module.triple = triple
-    names = [f"chain_{number}" for number in range(len(chains))]
-    for name, chain in zip(names, chains, strict=True):
-        _emit_function(ir.Function(module, CHAIN_SIGNATURE, name), chain)
-    # The code is already in vectors and registers. LLVM's optimizer would take several times as long, for no gain.
-    target = binding.Target.from_triple(triple).create_target_machine(processor, features, opt=1, jit=True)
-    engine = binding.create_mcjit_compiler(binding.parse_assembly(str(module)), target)
-    engine.finalize_object()
-    _engines.append(engine)
-    return [engine.get_function_address(name) for name in names]
+    function = ir.Function(module, CHAIN_SIGNATURE, "chain")
+    _emit_function(function, chain)
+    if sum(len(block.instructions) for block in function.blocks) > MAX_INSTRUCTIONS:
+        return 0
+    with global_compiler_lock:  # LLVM must not be used by two threads at once
+        # The code is already in vectors and registers. LLVM's optimizer would take several times as long, for no gain.
+        target = binding.Target.from_triple(triple).create_target_machine(processor, features, opt=1, jit=True)
+        engine = binding.create_mcjit_compiler(binding.parse_assembly(str(module)), target)
+        engine.finalize_object()
+        _engines.append(engine)
+        return int(engine.get_function_address("chain"))
 
 
 def _emit_function(function: Any, chain: Chain) -> None:

@@ -33,12 +33,14 @@ def choose_vocabulary(transcripts: Sequence[Sequence[int]]) -> set[int] | None:
 
     Whisper spells a language that it hardly knows with a thousand of its 50,000 tokens. Leaving out the others saves a
     fifth of the training, and keeps the export from slipping into another language. But in a language that it knows,
-    or with few transcripts, new sentences need new tokens. Their share is about that of the tokens which occur only
-    once so far (Good 1953, "The population frequencies of species").
+    or with few transcripts, new sentences need new tokens. Their share is about that of the tokens which occur in only
+    one sentence so far (Good 1953, "The population frequencies of species").
     """
-    counts = Counter(token for transcript in transcripts for token in transcript)
-    seen_once = sum(count == 1 for count in counts.values())
-    return set(counts) if seen_once <= MAX_UNSEEN_TOKENS * counts.total() else None
+    # Many speakers read the same sentences. Each counts once and as much as any other, however long it is.
+    sentences = set(map(tuple, transcripts))
+    counts = Counter(token for sentence in sentences for token in set(sentence))
+    unique_shares = [sum(counts[token] == 1 for token in sentence) / len(sentence) for sentence in sentences]
+    return set(counts) if np.mean(unique_shares) <= MAX_UNSEEN_TOKENS else None
 
 
 class Transcription(Preprocessor):
@@ -58,13 +60,16 @@ class Transcription(Preprocessor):
         [self._recording], [self._transcript] = recordings, transcripts
         self.processor = whisper.load_processor(self.model, self.folder)
 
-        seconds, tokens = [], []
-        for row in data.read(np.sort(rows).tolist()):
-            seconds.append(len(required(row, self._recording)) / audio.SAMPLE_RATE)
-            tokens.append(self._tokenize(row))
-        self._whole_share = speech_windows.choose_whole_share(seconds)
         language = self._choose_language(data, rows)
         self._prefix = whisper.prefix_tokens(self.model, language)
+
+        clips = [
+            (len(required(row, self._recording)) / audio.SAMPLE_RATE, self._tokenize(row))
+            for row in data.read(np.sort(rows))
+        ]
+        # If no row is usable, `encode` finds that out and says why.
+        seconds, tokens = zip(*[each for each in clips if not self._reason_to_skip(each[1])] or clips, strict=True)
+        self._whole_share = speech_windows.choose_whole_share(seconds)
         self._vocabulary = whisper.fit_decoding(self.model, language, choose_vocabulary(tokens))
         whisper.fit_lengths(self.model, seconds, [len(each) for each in tokens])
         if self._vocabulary:
@@ -72,7 +77,6 @@ class Transcription(Preprocessor):
 
     def prepare(self) -> list[Feed]:
         config = self.model.config
-        self._capacity = config.max_target_positions - len(self._prefix)
         # A token passes through about as many weights in the decoder as a position does in the encoder.
         output_weights = len(self._vocabulary or range(config.vocab_size)) * config.d_model
         self.slot_cost = 1 + output_weights / self.model.get_encoder().num_parameters()
@@ -80,15 +84,9 @@ class Transcription(Preprocessor):
 
     def encode(self, row: Row) -> Iterator[Row]:
         clip = required(row, self._recording)
-        *text, end = labels = self._tokenize(row)
-        max_tokens = min(self._capacity, self.options.max_length or self._capacity)
-        # Nothing is cut to fit: the model would learn to omit words.
-        if len(labels) > max_tokens:
-            self.changes[f"skipped because the transcript has more than {max_tokens} tokens"] += 1
-        elif not text:
-            self.changes["skipped because the transcript is empty"] += 1
-        elif max(text) >= end:
-            self.changes["skipped because the transcript spells out a control token, such as <|en|>"] += 1
+        labels = self._tokenize(row)
+        if reason := self._reason_to_skip(labels):
+            self.changes[f"skipped because {reason}"] += 1
         else:
             self.targets += len(labels)
             yield self._window(clip, self._whole_share) | {"label": labels}
@@ -105,6 +103,17 @@ class Transcription(Preprocessor):
 
     def _describe_label(self, label: Any) -> str:
         return str(self.processor.tokenizer.decode(label[label != IGNORE_INDEX].tolist()))
+
+    def _reason_to_skip(self, labels: Sequence[int]) -> str:
+        """Say why a transcript's tokens cannot be trained on, or return "". Cutting it would teach to omit words."""
+        *text, end = labels
+        capacity = self.model.config.max_target_positions - len(self._prefix)
+        max_tokens = min(capacity, self.options.max_length or capacity)
+        if len(labels) > max_tokens:
+            return f"the transcript has more than {max_tokens} tokens"
+        if not text:
+            return "the transcript is empty"
+        return "the transcript spells out a control token, such as <|en|>" if max(text) >= end else ""
 
     def _window(self, clip: audio.Clip, whole_share: float) -> Row:
         return speech_windows.make_window(clip, self.processor.feature_extractor, whole_share, self.options.seed)

@@ -18,6 +18,7 @@ _KEPT_SETTINGS = (
     *("prev_sot_token_id", "is_multilingual", "lang_to_id", "task_to_id"),
 )
 _RARE_PERCENTILE = 98  # beyond which a clip's length or pace is taken for a mistake, such as a recording that ran on
+_MAX_LENGTH_RATIO = 2  # or one speaker's long recordings would keep the export from cutting at pauses
 _PACE_HEADROOM = 1.25  # for speakers who are faster than any in the data
 _SPARE_TOKENS = 16
 
@@ -101,6 +102,7 @@ def fit_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[int]) -> 
     `exported.recognizer` cuts long recordings to such lengths. The limits on tokens end a model that repeats itself.
     """
     usual, longest = np.percentile(seconds, [50, _RARE_PERCENTILE])
+    longest = min(longest, _MAX_LENGTH_RATIO * usual)
     pace = _PACE_HEADROOM * np.percentile(np.divide(tokens, seconds), _RARE_PERCENTILE)
     found = {"usual_seconds": usual, "longest_seconds": longest, "tokens_per_second": pace}
     earlier = getattr(model.config, "clip_lengths", {})  # an earlier job's model can still hear that job's clips

@@ -85,14 +85,15 @@ def test_every_way_to_run_a_strangers_export_gives_the_trained_words(workshop, b
 
 @pytest.mark.slow
 def test_the_adapter_fits_the_base_model_and_a_later_job_keeps_language_and_letters(workshop, base, monkeypatch):
-    drafted = workshop.draft(base, [spoken(workshop, text) for text in PITCHES] * 4, lora=2, target_language="zh")
+    rows = [spoken(workshop, "a:" * count) for count in range(1, 9)]
+    drafted = workshop.draft(base, rows, lora=2, target_language="zh")
     program = workshop.compile(drafted)
     out = workshop.export(program, workshop.disturb(program))
     monkeypatch.chdir(out)
     card = run_card(drafted.recipe, base)
     torch.testing.assert_close(card["model"].merge_and_unload().state_dict(), card["exported"].state_dict())
 
-    continued = workshop.draft(out, [spoken(workshop, "yes", 1)] * 4).module
+    continued = workshop.draft(out, [spoken(workshop, "y" * count, 1) for count in range(1, 9)]).module
     tokenizer = transformers.AutoTokenizer.from_pretrained(out)
     allowed = set(range(len(tokenizer))) - set(continued.generation_config.suppress_tokens)
     assert {"a", ":", "y"} <= set(tokenizer.convert_ids_to_tokens(list(allowed))) and len(allowed) < 20
