@@ -383,7 +383,7 @@ class JobFinder:
                 await asyncio.to_thread(pin_program if self._is_hosted else pin_inputs, self.host.ipfs, spec, tag)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
                 self.report(Notice(text, Topic.PREFETCHED, job=job_id))
-                # Loading beside a job that is being tried would distort the speed and the free memory measured for that.
+                # Loading beside a job that is being tried would distort its measured speed and free memory.
                 if seconds_left > 0 and not (self._is_hosted or self._taken or self.options.pause_reason()):
                     seconds_left -= await self._preload(job_id, spec, seconds_left)
             except HydraError as error:  # if it persists, it is reported when the job has started
