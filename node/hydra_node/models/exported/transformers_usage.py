@@ -25,8 +25,9 @@ processor = AutoImageProcessor.from_pretrained(".", backend="pil")
 model = {auto_class}.from_pretrained({arguments})
 """
 _LOAD_SPEECH_MODEL = """\
-from transformers import {auto_class}, AutoProcessor
+from transformers import {auto_class}, AutoProcessor, logging
 
+logging.set_verbosity_error()  # Whisper's `generate` warns of its own use of a deprecated argument
 processor = AutoProcessor.from_pretrained(".")
 model = {auto_class}.from_pretrained({arguments})
 """

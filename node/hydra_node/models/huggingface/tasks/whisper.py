@@ -1,5 +1,6 @@
 """Run Whisper on short windows, and fit its language and decoding to a job in ways that plain transformers loads."""
 
+import json
 import math
 from collections.abc import Sequence, Set
 from pathlib import Path
@@ -84,7 +85,8 @@ def fit_decoding(model: Any, language: str | None, tokens: Set[int] | None) -> l
     # Whisper's own list forbids quotes, colons and other characters that the transcripts may have.
     text_tokens = set(range(settings["eos_token_id"] + 1))  # all later ones are control tokens
     allowed = text_tokens if tokens is None else text_tokens & tokens
-    if hasattr(model.config, "clip_lengths"):
+    model.config.is_continued = hasattr(model.config, "clip_lengths")
+    if model.config.is_continued:
         allowed |= text_tokens.difference(inherited.get("suppress_tokens", ()))
     # For audio beyond the window, transformers insists on timestamps, which the job has not trained. With only the
     # first one allowed, it transcribes one whole window after another, and skips nothing.
@@ -94,6 +96,20 @@ def fit_decoding(model: Any, language: str | None, tokens: Set[int] | None) -> l
     model.generation_config = transformers.GenerationConfig(**settings)
     model.config.forced_decoder_ids = model.config.suppress_tokens = model.config.begin_suppress_tokens = None
     return None if allowed == text_tokens else sorted(allowed)
+
+
+def allow_all_tokens(folder: Path) -> None:
+    """Let the export of an untrained model write all tokens again, as the base model does.
+
+    Only training teaches a model to spell with the job's few tokens. Limited to them, the base model would score far
+    worse than it is. A model from an earlier job has had that training, and keeps its limit.
+    """
+    if json.loads((folder / "config.json").read_bytes()).get("is_continued"):
+        return
+    file = folder / "generation_config.json"
+    settings = json.loads(file.read_bytes())
+    settings["suppress_tokens"] = [token for token in settings["suppress_tokens"] if token > settings["eos_token_id"]]
+    file.write_text(json.dumps(settings, indent=2), encoding="utf-8", newline="\n")
 
 
 def fit_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[int]) -> None:

@@ -22,7 +22,7 @@ from hydra_node.evaluation.results import Assessment
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.free_model import FREE_MODEL_FILE, FreeMethod
-from hydra_node.models.recipe import ADAPTER_FOLDER, RECIPE_FILE, ModuleRecipe, Recipe
+from hydra_node.models.recipe import ADAPTER_FOLDER, RECIPE_FILE, ModuleRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.models.splitting import split_dataset
 from hydra_node.roles.sponsor.jobs import records
@@ -77,7 +77,12 @@ class Candidates:
         """The free model or, if the job has none, the untrained model, in the same form as `trained_folder`."""
         validation = self.trained.validation
         if not (validation and validation.baseline):
-            return self._save("untrained", self.program.read_parameters())
+            folder = self._save("untrained", self.program.read_parameters())
+            if isinstance(self.recipe, TransformersRecipe) and self.recipe.task is Task.TRANSCRIPTION:
+                from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens  # imports transformers
+
+                allow_all_tokens(folder)
+            return folder
         needs_pretrained_model = validation.baseline.method == FreeMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
         filesystem.discard(folder / ADAPTER_FOLDER)

@@ -28,7 +28,7 @@ from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, SEAT_TOLERANCE
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.price import Quote, quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.system.terminal import pluralize
+from hydra_node.system.terminal import format_number, pluralize
 
 _MAIN_LINES = ("data", "model", "baseline", "time", "sizes", "local", "cost")
 """The labels of the lines that every plan shows. The others are shown on request, and `_RISKS` become warnings."""
@@ -177,7 +177,7 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
         "title": job_title(spec),
         "model": spec.provenance.description,
         "size": describe_model(spec).removeprefix(f"{spec.provenance.description}, "),
-        "speed": f"{plan.samples_per_s:,.1f} samples/s on one core of this machine",
+        "speed": f"{format_number(plan.samples_per_s)} samples/s on one core of this machine",
         "data": f"{plan.train:,} training and {plan.validation.samples:,} validation samples; {publicity}",
         "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
         "balance": _describe_balance(plan),

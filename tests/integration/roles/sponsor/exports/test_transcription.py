@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from hydra_node.datasets.columns import with_role
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.predictions import predict
 from hydra_node.models.exported.transformers_usage import describe_usage
+from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens
 from hydra_node.roles.sponsor.jobs import training_data
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
@@ -93,6 +95,9 @@ def test_the_adapter_fits_the_base_model_and_a_later_job_keeps_language_and_lett
     card = run_card(drafted.recipe, base)
     torch.testing.assert_close(card["model"].merge_and_unload().state_dict(), card["exported"].state_dict())
 
+    untrained = shutil.copytree(out, workshop.root / "untrained")
+    allow_all_tokens(untrained)
+    assert min(transformers.GenerationConfig.from_pretrained(untrained).suppress_tokens) > 256
     continued = workshop.draft(out, [spoken(workshop, "y" * count, 1) for count in range(1, 9)]).module
     tokenizer = transformers.AutoTokenizer.from_pretrained(out)
     allowed = set(range(len(tokenizer))) - set(continued.generation_config.suppress_tokens)
