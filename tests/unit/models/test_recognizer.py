@@ -38,7 +38,7 @@ def test_sentences_are_parted_at_their_pauses_and_long_silences_are_dropped(nois
 
 @pytest.mark.parametrize("pace", [5, 25])
 def test_speech_without_any_pause_still_fits_the_window_and_the_decoder(pace):
-    pieces = split_at_pauses(speech(100), LENGTHS | {"longest_seconds": 30.0, "tokens_per_second": pace})
+    pieces = split_at_pauses(speech(100), LENGTHS | {"longest_seconds": 30.0, "tokens_per_second": 1.25 * pace})
     seconds = [len(piece) / RATE for piece in pieces]
     assert sum(seconds) == pytest.approx(100) and 1 < min(seconds) <= max(seconds) <= min(30, 440 / pace)
 

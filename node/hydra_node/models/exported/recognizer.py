@@ -32,7 +32,10 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
 
     A model that has learned single sentences stops writing after about one. `lengths` is from its config.json.
     """
-    if len(sound) <= lengths["longest_seconds"] * RATE:
+    # Longer speech is cut even without a pause. It must fit Whisper's 30 s, and at a usual pace its 448 tokens.
+    most_frames = 100 * min(2 * lengths["longest_seconds"], 29, 500 / lengths["tokens_per_second"])
+    wanted_frames = min(100 * lengths["longest_seconds"], most_frames)
+    if len(sound) <= wanted_frames * FRAME:
         return [sound]
     frames = np.pad(sound, (0, -len(sound) % FRAME)).reshape(-1, FRAME)
     decibels = 10 * np.log10(np.convolve(frames.var(axis=1), np.full(5, 0.2))[2:-2] + 1e-10)
@@ -40,12 +43,9 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
     is_speech = decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))
     # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
     loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
-    # Longer speech is cut even without a pause. With its margins, it must fit Whisper's 30 s and 448 tokens.
-    most_frames = 100 * min(2 * lengths["longest_seconds"], 29, 400 / lengths["tokens_per_second"])
 
     pieces = []
     pending = [(0, len(frames))]
-    wanted_frames = 100 * lengths["longest_seconds"]
     while pending:
         start, end = pending.pop()
         speech = start + np.flatnonzero(is_speech[start:end])

@@ -49,6 +49,7 @@ import json, pathlib
 import faster_whisper
 
 lengths = json.loads(pathlib.Path("config.json").read_bytes())["clip_lengths"]
+lengths["tokens_per_second"] *= 2  # faster-whisper writes only half of the tokens that it is allowed
 settings = json.loads(pathlib.Path("generation_config.json").read_bytes())
 options = dict(language=settings.get("language"), suppress_tokens=settings["suppress_tokens"], suppress_blank=False)
 options |= dict(without_timestamps=True, beam_size=1, temperature=0, no_speech_threshold=None)
