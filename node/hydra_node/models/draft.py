@@ -26,8 +26,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import ANOTHER_MODEL
-from hydra_node.models.recipe import Recipe, TransformersRecipe
-from hydra_node.models.speech_sizes import ModelSize
+from hydra_node.models.recipe import ModelSize, Recipe, TransformersRecipe
 from hydra_node.models.splitting import Split
 
 IGNORE_INDEX = -100

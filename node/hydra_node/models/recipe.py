@@ -120,6 +120,14 @@ MODEL_KEYWORDS = (AUTO_MODEL, *SmallModel)
 """The values of `--model` that never mean a folder."""
 
 
+class ModelSize(NamedTuple):
+    """A model by its hub `name`, its training time relative to the planned model's, and the machine that it needs."""
+
+    name: str
+    relative_time: float
+    gigabytes: int
+
+
 class FloatType(StrEnum):
     """The type in which a checkpoint stores its weights, by its name in torch."""
 

@@ -23,6 +23,7 @@ from hydra_node.models.draft import Draft, count_trainable, naming_the_architect
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
 from hydra_node.models.huggingface.round_trip import CHECKED_ROWS, check_round_trip
+from hydra_node.models.huggingface.speech_sizes import compare_sizes
 from hydra_node.models.huggingface.tasks import target_slots
 from hydra_node.models.huggingface.tasks.base import Preprocessor
 from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
@@ -37,7 +38,6 @@ from hydra_node.models.hyperparameters import (
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.sample_order import open_spool
-from hydra_node.models.speech_sizes import compare_sizes
 from hydra_node.models.splitting import describe_split, split_dataset
 from hydra_node.system.terminal import pluralize
 

@@ -28,8 +28,7 @@ from hydra_node.evaluation.results import Validation
 from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe, TransformersRecipe
-from hydra_node.models.speech_sizes import ModelSize
+from hydra_node.models.recipe import AUTO_MODEL, ModelSize, ModuleRecipe, TransformersRecipe
 from hydra_node.roles.sponsor.jobs import evaluating, training_data
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.links import LinkKind, Links

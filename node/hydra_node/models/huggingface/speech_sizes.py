@@ -1,6 +1,8 @@
 """What a speech job would take with each size of Whisper, so that its sponsor can choose without planning all three."""
 
-from typing import Any, NamedTuple
+from typing import Any
+
+from hydra_node.models.recipe import ModelSize
 
 _SIZES = {"openai/whisper-tiny": (4, 384, 2), "openai/whisper-base": (6, 512, 3), "openai/whisper-small": (12, 768, 4)}
 """The encoder's layers and their width, and the least `--memory` in GB with which the weights are not rounded.
@@ -9,14 +11,6 @@ The memory does not depend on the data, because every job has some windows of 30
 """
 _ATTENTION_WIDTH = 384
 """The width at which the products with a layer's weights take as long as the rest of the layer, which grows slower."""
-
-
-class ModelSize(NamedTuple):
-    """A model by its hub `name`, its training time relative to the planned model's, and the machine that it needs."""
-
-    name: str
-    relative_time: float
-    gigabytes: int
 
 
 def compare_sizes(config: Any) -> list[ModelSize]:
