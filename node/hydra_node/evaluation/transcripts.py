@@ -86,12 +86,18 @@ def repeats_itself(reference: str, hypothesis: str) -> bool:
 
 
 def word_error(references: Sequence[str], hypotheses: Sequence[str]) -> float:
-    """Return the errors in all `hypotheses` per word of the `references`. Inserted words can raise it above 1."""
+    """Return the word error rate of a model's transcripts, the `hypotheses`, given the true ones, the `references`.
+
+    The rate is the number of substituted, missing and inserted words for each true word, so it can exceed 1.
+    """
     return _rate([count_word_errors(*pair) for pair in zip(references, hypotheses, strict=True)])
 
 
 def character_error(references: Sequence[str], hypotheses: Sequence[str]) -> float:
-    """Return the errors in all `hypotheses` per character of the `references`. Insertions can raise it above 1."""
+    """Return the character error rate of a model's transcripts, the `hypotheses`, given the true `references`.
+
+    The rate is the number of substituted, missing and inserted characters for each true one, so it can exceed 1.
+    """
     return _rate([count_character_errors(*pair) for pair in zip(references, hypotheses, strict=True)])
 
 

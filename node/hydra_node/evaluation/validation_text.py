@@ -110,7 +110,12 @@ def describe_speech(characters: Estimate, words: WordScore | None) -> str:
 
 
 def _describe_voices(voices: list[Slice], origin: str) -> list[str]:
-    """Return a line for each model on all clips, which are of this `origin`, and then on those of each speaker."""
+    """Return the report's lines on the errors of the trained and the untrained speech model, overall and by speaker.
+
+    Args:
+        voices: The results on all held-out clips, followed by those of each speaker.
+        origin: Words to append to the first line, such as " of 3 speakers whom it has not heard". May be empty.
+    """
     lines = []
     listed = voices[: 1 + _LISTED_SPEAKERS] if len(voices) > 2 else voices[:1]  # one speaker's clips are all clips
     for part in listed:

@@ -121,7 +121,13 @@ MODEL_KEYWORDS = (AUTO_MODEL, *SmallModel)
 
 
 class ModelSize(NamedTuple):
-    """A model by its hub `name`, its training time relative to the planned model's, and the machine that it needs."""
+    """An estimate of what a planned speech job would take with another size of Whisper.
+
+    Attributes:
+        name: The model's name on the Hugging Face Hub.
+        relative_time: The training time with this model, divided by that with the planned model.
+        gigabytes: The memory of the smallest machine that can train this model, in GB.
+    """
 
     name: str
     relative_time: float

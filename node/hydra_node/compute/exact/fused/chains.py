@@ -28,7 +28,14 @@ class Action(enum.Enum):
 
 
 class ChainStep(NamedTuple):
-    """An `action` on a `register`. A computation also has the `opcode` and the `operands` of its `Compute`."""
+    """One step of a compiled elementwise loop: a load, an operation or a store.
+
+    Attributes:
+        action: The kind of step.
+        register: The number of the register that the step fills or, for a store, writes to memory.
+        opcode: For an operation, its index in `instructions.OPERATIONS`, or `instructions.CANONICALIZE`.
+        operands: For an operation, the numbers of the registers that it reads.
+    """
 
     action: Action
     register: int

@@ -105,7 +105,10 @@ class Transcription(Preprocessor):
         return str(self.processor.tokenizer.decode(label[label != IGNORE_INDEX].tolist()))
 
     def _reason_to_skip(self, labels: Sequence[int]) -> str:
-        """Say why a transcript's tokens cannot be trained on, or return "". Cutting it would teach to omit words."""
+        """Return why a row with the transcript tokens `labels` is left out of training, or "" if the row is usable.
+
+        A transcript that is too long is left out instead of shortened, which would teach the model to omit words.
+        """
         *text, end = labels
         capacity = self.model.config.max_target_positions - len(self._prefix)
         max_tokens = min(capacity, self.options.max_length or capacity)
