@@ -30,7 +30,7 @@ def check_uses(train: Path, test: recognizers.Recordings, scratch: Path, max_err
 def test_single_words(tmp_path: Path) -> None:
     folder = tmp_path / "digits"
     with tarfile.open(require_data(data.SPOKEN_DIGITS)) as archive:
-        archive.extractall(folder, filter="data")
+        archive.extractall(folder)
     paths, texts = recognizers.list_recordings(folder)
     with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
         rows = [(path.name, text) for path, text in zip(paths[::5], texts[::5], strict=True)]
