@@ -1,8 +1,8 @@
 """Job time and pay of four real trainers under each batch policy: `python -m benchmarks.batch_processes [--json PATH]`.
 
-Four processes on this machine train with the real All-Reduce, each throttled to a fraction of a core. Every case runs
-with synchronous and with local steps, and all runs use the same processes. `job_time` includes the first step, in which
-nothing is known about the machines. `pay_spread` is the most samples credited to a trainer over the fewest, minus one.
+Four processes on this machine train with the real All-Reduce, each throttled to a fraction of a core. All runs use the
+same processes. `job_time` includes the first step, in which nothing is known about the machines. `pay_spread` is the
+most samples credited to a trainer over the fewest, minus one.
 
 `--record PATH` instead writes the telemetry of identical trainers with equal shares: the noise of the simulator.
 """
@@ -32,7 +32,7 @@ from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.planner import POLICIES
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.manifest import NO_SEQUENCES, Bucket
 from hydra_node.compute.engine.model import FlatModel, Gradient, Model
 from hydra_node.compute.engine.program import Counts, load_program
@@ -55,18 +55,16 @@ CASES = {
     "periodic": (0.4, 0.2, 0.15, 0.4),  # the last is three times slower for four of every sixteen steps
 }
 IDENTICAL = ("identical", "small")
-MODES = ("synchronous", "local")
-LOCAL_STEPS = 4
+RECORDINGS = 2  # of each identical case
 MICRO_BATCH = 8
 FEEDS = (Feed(name="input", dtype="float32", shape=(8, 8)), Feed(name="label", dtype="int32"))
 
 
 @dataclass(frozen=True)
 class Run:
-    """One job of `steps` steps; with local steps, these are outer steps."""
+    """One job of `steps` steps."""
 
     case: str
-    mode: str
     policy: str
     steps: int
 
@@ -81,7 +79,6 @@ class Run:
             program="none",
             first_gradient=UNKNOWN_DIGEST,
             optimizer={"name": "adamw", "lr": 3e-3, "schedule": "linear"},
-            local={"steps": LOCAL_STEPS} if self.mode == "local" else None,
             global_batch=self.global_batch,
             steps=self.steps,
             audit_rate=0,
@@ -105,7 +102,7 @@ class RecordingWorkload(TrainingWorkload):
 class ContendedWorkload(RecordingWorkload):
     """Simulates background load that takes two thirds of the CPU for four of every sixteen steps."""
 
-    def gradient(self, model: Model, samples: SampleSource, step: int) -> Gradient:
+    def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
         throttle = Throttle.start(self._options.cpu_limit / 3, model.cpu_seconds)
         computed = super().gradient(model, samples, step)
         if step % 16 < 4:
@@ -193,13 +190,13 @@ def pay_spread(members: list[dict[str, Any]]) -> float:
 
 
 def record(path: Path, steps: int) -> None:
-    """Write each trainer's compute times and overheads in units of 0.1 ms, one line per case and mode."""
-    runs = [Run(case, mode, "equal", steps) for case in IDENTICAL for mode in MODES]
+    """Write each trainer's compute times and overheads in units of 0.1 ms, one line per run."""
+    runs = [Run(case, "equal", steps) for case in IDENTICAL for _ in range(RECORDINGS)]
     lines = []
-    for run, members in zip(runs, asyncio.run(measure(runs)), strict=True):
+    for index, (run, members) in enumerate(zip(runs, asyncio.run(measure(runs)), strict=True)):
         timings = [[[max(1, round(1e4 * step[part])) for step in one["timings"]] for one in members] for part in (0, 1)]
         trace = {"samples": run.global_batch // TRAINERS, "compute": timings[0], "overhead": timings[1]}
-        lines.append(f'"{run.case} {run.mode}":{json.dumps(trace, separators=(",", ":"))}')
+        lines.append(f'"{run.case} {index % RECORDINGS + 1}":{json.dumps(trace, separators=(",", ":"))}')
     path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
@@ -209,22 +206,23 @@ def compare(runs: list[Run], rounds: int) -> list[result.Row]:
     found = {run: outcomes[index :: len(runs)] for index, run in enumerate(runs)}
     rows = []
     for run, repeats in found.items():
-        case, times = f"{run.case} {run.mode}", [job_time(members) for members in repeats]
-        rows.append(result.row(case, run.policy, "job_time", "s", times))
+        times = [job_time(members) for members in repeats]
+        rows.append(result.row(run.case, run.policy, "job_time", "s", times))
         if run.policy == "equal":
             continue
-        if equal := found.get(Run(run.case, run.mode, "equal", run.steps)):
+        if equal := found.get(Run(run.case, "equal", run.steps)):
             speedups = [job_time(members) / seconds for members, seconds in zip(equal, times, strict=True)]
-            rows.append(result.row(case, run.policy, "speedup", "", speedups))
+            rows.append(result.row(run.case, run.policy, "speedup", "", speedups))
         if run.case in IDENTICAL:
-            rows.append(result.row(case, run.policy, "pay_spread", "", [pay_spread(members) for members in repeats]))
+            rows.append(
+                result.row(run.case, run.policy, "pay_spread", "", [pay_spread(members) for members in repeats])
+            )
     return rows
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--cases", nargs="+", choices=list(CASES), default=[*IDENTICAL, "1:2:4:8"])
-    parser.add_argument("--modes", nargs="+", choices=MODES, default=MODES)
     parser.add_argument("--policies", nargs="+", choices=list(POLICIES), default=["equal", "rl"])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--steps", type=int, default=20)
@@ -240,7 +238,7 @@ def main() -> None:
     if options.record is not None:
         record(options.record, options.steps)
     else:
-        chosen = itertools.product(options.cases, options.modes, options.policies)
+        chosen = itertools.product(options.cases, options.policies)
         rows = compare([Run(*run, options.steps) for run in chosen], options.rounds)
         print(f"{'case':24}{'policy':12}{'metric':12}{'min':>9}{'median':>9}{'max':>9}")
         for row in rows:

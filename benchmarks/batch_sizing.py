@@ -21,7 +21,7 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from benchmarks.support import result
-from harness.virtual_cluster import LOCAL_STEPS, SCENARIOS, Cluster, Scenario
+from harness.virtual_cluster import SCENARIOS, Cluster, Scenario
 from hydra_node.batching.arrays import FloatArray
 from hydra_node.batching.learned import Learned, Weights, pretrained_weights
 from hydra_node.batching.planner import POLICIES
@@ -44,18 +44,18 @@ class Size:
 
 
 def fine_tuning(samples: int, micro_batch: int) -> Size:
-    """Return the size of a job of six trainers, which together compute `samples` in each local step."""
-    return Size(6, Batch(samples * LOCAL_STEPS, micro_batch, LOCAL_STEPS), steps=20, warmup=0)
+    """Return the size of a job of six trainers, which together compute `samples` in each step."""
+    return Size(6, Batch(samples, micro_batch), steps=20, warmup=0)
 
 
-EQUAL_HOMES = replace(SCENARIOS["identical_local"], per_sample=0.05)
-UNEQUAL_HOMES = replace(SCENARIOS["local_steps"], per_sample=0.05)
+EQUAL_HOMES = replace(SCENARIOS["identical_homes"], per_sample=2.5)
+UNEQUAL_HOMES = replace(SCENARIOS["homes"], per_sample=2.5)
 OWNED_HOMES = replace(UNEQUAL_HOMES, burst=0.02, churn=0.01)
 EQUAL_LAB = replace(SCENARIOS["identical"], per_sample=0.05)
 UNEQUAL_LAB = replace(SCENARIOS["recorded"], per_sample=0.05)
 VOLUNTEERS = replace(SCENARIOS["mix"], per_sample=0.05)
 DEFAULT_SIZES = [(4, Batch(32)), (8, Batch(128, 8)), (16, Batch(128))]
-"""The seats and batches of three synchronous jobs at default settings."""
+"""The seats and batches of three jobs at default settings."""
 JOBS = {
     **{
         f"seats_{seats}_{name}": (scenario, Size(seats, batch, steps=100, warmup=0))
@@ -86,16 +86,15 @@ def run(
     """Return the mean step time relative to the oracle, by scenario and seed."""
     episodes = [scenario for scenario in scenarios.values() for _ in seeds]
     batch = size.batch
-    # The cluster counts the samples of one local step.
-    cluster = Cluster(episodes, [*seeds] * len(scenarios), size.workers, batch.total // batch.inner_steps)
+    cluster = Cluster(episodes, [*seeds] * len(scenarios), size.workers, batch.total)
     policy = make_policy(contender, (len(episodes), size.workers), weights)
     spent, least = np.zeros((2, len(episodes)))
     for step in range(size.steps):
         costs = cluster.costs
         computed = batch.padded(policy.plan(batch, costs.present))
-        seconds, seen = cluster.step(computed / batch.inner_steps)
+        seconds, seen = cluster.step(computed)
         policy.observe(computed, seen.compute, seen.overhead, seen.send)
-        policy.proven.observe(computed, costs.seconds(computed / batch.inner_steps) - costs.send)
+        policy.proven.observe(computed, costs.seconds(computed) - costs.send)
         if step >= size.warmup:
             spent += seconds
             least += costs.best_seconds(cluster.total)

@@ -1,4 +1,4 @@
-"""Paid, audited jobs on home links, against one machine, synchronous training and hivemind.
+"""Paid, audited jobs on home links, against one machine and hivemind.
 
     python -m benchmarks.home_links --seed N --json OUT [--case homes|lora|scratch] [options of job create, for lora]
 
@@ -11,34 +11,30 @@ rest. Each has `--cpu-limit 0.2`, a 20 Mbit/s uplink and its own NAT router (`ha
 UPnP. It needs two idle cores, nftables and miniupnpd.
 
 - `speedup` is the time that `one` trainer needs to reach the job's final held-out loss, over the job's wall time from
-  the start of its first step to the end of its last. `one` runs the synchronous job that the planner makes for a single
+  the start of its first step to the end of its last. `one` runs the job that the planner makes for a single
   trainer, and is charged only its CPU time at a fifth of a core. If it never reaches that loss, its whole job counts.
 - `throughput` is the ratio of the samples per second, whatever the loss.
-- `simulated` has the `training` time that `support.home_time` predicts for the same job, as for `model_quality`.
+- `simulated` has the `training` time that `support.home_time` predicts for the same job.
 - `relayed` is the bytes that any peer has relayed, over all that hosts have sent, both from the first step on.
   `relayed_download` is the bytes relayed before that, while connections were still finding their direct paths.
 
 In the other cases, four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the
-last is behind NAT. `lora` fine-tunes the same encoder, and `scratch` trains a byte-level GPT-2.
+last is behind NAT. `lora` fine-tunes the same encoder, and `scratch` trains a byte-level GPT-2. Both take a few steps
+with large batches, and say nothing about the quality of the model.
 
 - `utilization` is the trainers' CPU time for committed contributions over the time that the steps would take with a
   core per trainer. `benchmarks.support.utilization` has the formula and defines `compute`, `imbalance` and `exposed`.
-  It covers all outer steps but the last, which has no successor. Other load on the machine lengthens `exposed`.
-- `progress` is the reduction of the held-out loss over that of `synchronous`: one process with the same initial
-  weights, samples, kind of optimizer and total batch per optimizer step. Its learning rate is the best power of two
-  times the job's, on runs of a tenth of the length.
+  It covers all steps but the last, which has no successor. Other load on the machine lengthens `exposed`.
 - `paid_fraction` is the payment on chain over the price of the samples in certified steps.
 - `bytes` is all IP traffic of all hosts from the first step to the settlement, including audits. `download_bytes` is
-  the traffic before that, mostly weights and data. `bytes_ratio` divides the payload of synchronous fp32 all-reduce,
-  2 (n - 1) vectors per optimizer step, by `bytes`.
+  the traffic before that, mostly weights and data.
 
 hivemind does not train here. After the job, it averages a random vector of the same size on the same links, with 8-bit
 quantization (its smallest), load balancing by the true uplinks, and client mode behind NAT. Its `exposed` is the
 all-reduce alone, and its `utilization` assumes the job's `compute`, no imbalance, and matchmaking hidden behind the
-computation. Its `bytes` are those of a round with matchmaking, times the outer steps. It neither audits nor pays.
+computation. Its `bytes` are those of a round with matchmaking, times the steps. It neither audits nor pays.
 
-Results are written as they arrive, and logs stay in a `.files` folder beside them. The baseline takes most of the
-time and uses all cores, unless OMP_NUM_THREADS is set; set it to 1 on a busy machine.
+Results are written as they arrive, and logs stay in a `.files` folder beside them.
 """
 
 import argparse
@@ -46,7 +42,6 @@ import asyncio
 import contextlib
 import itertools
 import json
-import math
 import os
 import signal
 import socket
@@ -65,7 +60,6 @@ from rich.console import Console
 from benchmarks.allreduce import run
 from benchmarks.support import home_time, lockstep_swarm, result
 from benchmarks.support.lone_trainer import learning_curve, seconds_to_reach
-from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilization import StepTime, Work, step_time, utilization
 from benchmarks.workers import WORKERS
 from examples.demo import workspace
@@ -104,8 +98,8 @@ CPU_LIMIT = 0.2
 LORA_RANK = 8
 TIMED_STEPS = 3  # from which the job is simulated
 CASES = ("homes", "lora", "scratch")
-SCHEDULES = {"lora": (48, 48), "scratch": (100, 192)}
-"""The default inner steps per outer step, and samples per inner step over all trainers."""
+BATCHES = {"lora": 2304, "scratch": 19_200}
+"""The default samples per step, over all trainers."""
 ROW = 33
 """Bytes per sample of `scratch`."""
 GPT = {"model_type": "gpt2", "vocab_size": 257, "n_positions": ROW, "n_embd": 96, "n_layer": 4, "n_head": 4}
@@ -149,7 +143,7 @@ class Trained(NamedTuple):
         samples_per_s: The speed of one core, as the planner measured it.
         checkpoint: The final model.
         samples: Those in certified steps.
-        timings: For each outer step, those of its contributions by the trainer's host.
+        timings: For each step, those of its contributions by the trainer's host.
         seconds: From the start of the first step until every trainer has applied the last.
         sent: The bytes that all hosts have sent from the first step to the settlement.
     """
@@ -187,14 +181,13 @@ async def forward_port(network: Network, hosts: range, port: int) -> AsyncIterat
 
 def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[str]:
     """Return the options of `job create`, after writing the model, data and optimizer of `scratch` into `folder`."""
-    inner = arguments.local_steps or SCHEDULES[case][0]
     options = {
         "seed": arguments.seed,
         "min-trainers": COUNT,
-        "batch": arguments.batch or SCHEDULES[case][1],
-        "steps": inner * arguments.outer_steps,
+        "batch": arguments.batch or BATCHES[case],
+        "steps": arguments.steps,
     }
-    keys = {"local_steps": inner, "lr": 2e-3, "early_stopping": False}
+    keys: dict[str, object] = {"lr": 2e-3, "early_stopping": False}
     if case == "lora":
         options |= {"model": arguments.model, "data": arguments.data, "lora": LORA_RANK}
     else:
@@ -248,7 +241,6 @@ async def run_job(
         rpc_port = urlsplit(cluster.env["HYDRA_RPC"]).port or 80
         await stack.enter_async_context(forward_port(network, range(server), rpc_port))
         opened = time.time()
-        # The planner chooses local steps only for a closed job.
         named = [cluster.addresses[node.name] for node in trainers]
         await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"), trainer=named, links="home")
         await cluster.until(sample_traffic, "the first step")
@@ -271,7 +263,6 @@ async def run_job(
             slashed=sum(each.slashed for each in outcome.accounts.values()),
             bytes=sum(sent) - download,
             download_bytes=download,
-            outer_steps=spec.steps,
             time=ended - opened,
         )
         model = await final_checkpoint(cluster.client, cluster.ipfs, outcome.job)
@@ -282,7 +273,7 @@ async def run_job(
 
 
 def committed_work(cluster: Cluster, outcome: Outcome) -> list[dict[int, ComputeTiming]]:
-    """Return the contributions to each outer step by host, from the trainers' events."""
+    """Return the contributions to each step by host, from the trainers' events."""
     steps: list[dict[int, ComputeTiming]] = [{} for _ in outcome.steps]
     for host, node in enumerate(cluster.trainers):
         peer = cluster.peer(node.name)
@@ -353,7 +344,7 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
 
 
 def run_unequal_links(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
-    """Measure how much of four trainers' time goes into computing, and what local steps cost in accuracy."""
+    """Measure how much of four trainers' time goes into computing."""
     links = [link._replace(nat=host >= COUNT - arguments.nat) for host, link in enumerate(TRAINERS)]
     with SlowLinks([*links, VALIDATOR, SERVER]) as network:
         trainers = [Node(f"trainer-{n + 1}", wrapper=[*network.within(n), *LOW_PRIORITY]) for n in range(COUNT)]
@@ -363,16 +354,11 @@ def run_unequal_links(folder: Path, arguments: argparse.Namespace, report: Repor
         steps = [[Work(timing, uploads[host]) for host, timing in step.items()] for step in trained.timings]
         times = [step_time(step, following, COUNT) for step, following in itertools.pairwise(steps)]
         report.details[report.case]["steps"] = [each._asdict() for each in times]
-        report.add("hydra", utilization=utilization(times), bytes_ratio=synchronous_bytes(trained.spec) / trained.sent)
+        report.add("hydra", utilization=utilization(times))
         report.add("hydra", **dict(zip(StepTime._fields, zip(*times, strict=True), strict=True)))
 
-        compare(folder, trained, arguments.baseline_lr, report)
         if arguments.others:
             run_hivemind(network, arguments.others, trained, statistics.mean(each.compute for each in times), report)
-
-
-def synchronous_bytes(spec: TrainingSpec) -> int:
-    return spec.steps * spec.inner_steps * 2 * (COUNT - 1) * 4 * spec.parameters
 
 
 def run_hivemind(network: SlowLinks, python: str, trained: Trained, compute: float, report: Report) -> None:
@@ -405,26 +391,7 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, compute: flo
             sizes.append(sum(network.sent) - before)
     total = statistics.mean(sizes[1:]) * trained.spec.steps
     share = utilization([StepTime(compute, 0.0, seconds) for seconds in times[1:]])
-    ratio = synchronous_bytes(trained.spec) / total
-    report.add("hivemind", utilization=share, exposed=times[1:], bytes=total, bytes_ratio=ratio)
-
-
-def compare(folder: Path, trained: Trained, lr: float | None, report: Report) -> None:
-    with offline_ipfs(folder / SPONSOR) as ipfs:
-        program = open_program(ipfs, trained.spec)
-        baseline = Baseline(program, *open_samples(ipfs, program).split(trained.spec), trained.samples)
-        start, loss = baseline.loss(baseline.initial), baseline.loss(read_checkpoint(program, trained.checkpoint))
-        report.add("start", loss=start)
-        report.add("hydra", loss=loss, samples=trained.samples)
-        if lr is None:
-            note("tuning the baseline's learning rate")
-            losses = baseline.search()
-            report.details[report.case]["search"], lr = losses, min(losses, key=losses.__getitem__)
-        note(f"training the baseline with a learning rate of {lr:g}")
-        target = baseline.train(lr, baseline.steps)
-    report.add("synchronous", loss=target, lr=lr, samples=baseline.steps * baseline.batch)
-    report.add("synchronous", bytes=synchronous_bytes(trained.spec))
-    report.add("hydra", progress=(start - loss) / (start - target) if target < start else math.nan)
+    report.add("hivemind", utilization=share, exposed=times[1:], bytes=total)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -439,16 +406,14 @@ def parse_arguments() -> argparse.Namespace:
     add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for homes and lora")
     add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
     add("--spec", type=json.loads, default={}, help="a job file's [spec] table as JSON; for scratch")
-    add("--outer-steps", type=int, default=20)
-    add("--local-steps", type=int, help="inner steps per outer step")
-    add("--batch", type=int, help="samples per inner step, over all trainers")
+    add("--steps", type=int, default=20)
+    add("--batch", type=int, help="samples per step, over all trainers")
     add("--nat", type=int, choices=range(COUNT), default=1, help="trainers behind NAT; two need a relay between them")
-    add("--baseline-lr", type=float, help="skip the search for the baseline's learning rate")
     add("--others", default=os.environ.get("HYDRA_OTHERS", ""), help=result.OTHERS)
     arguments, create = parser.parse_known_args()
     arguments.create, arguments.case = create, arguments.case or list(CASES)
-    if arguments.outer_steps < 2 or (create and "lora" not in arguments.case):
-        parser.error("--outer-steps must be at least 2, and only lora takes options of job create")
+    if arguments.steps < 2 or (create and "lora" not in arguments.case):
+        parser.error("--steps must be at least 2, and only lora takes options of job create")
     for case in arguments.case:
         option, path = ("--text", arguments.text) if case == "scratch" else ("--data", arguments.data)
         if path is None or not path.exists():

@@ -29,7 +29,7 @@ from aiohttp import web
 
 from benchmarks.support import result
 from benchmarks.support.result import Row
-from examples.demo.cluster import NODE, SPONSOR, STAKE, Cluster, Node, with_keys
+from examples.demo.cluster import NODE, SPONSOR, STAKE, Cluster, Node
 from harness import past_jobs
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.contracts.plan import Parameters, Profile
@@ -46,7 +46,8 @@ TRAINER, VALIDATOR = "trainer", "validator"
 CHAIN = chains.ChainSpec("anvil", block_time=2, chain_id=84532)
 # The overrides spare the wait for stake to mature, the internet for drand, and a large machine.
 PARAMETERS = Parameters(Profile.TESTNET, maturity_seconds=0, drand_key="", max_memory_bytes=0, max_disk_bytes=0)
-JOB = ("--model=mlp", "--steps=1000000", "--no-early-stopping", "--min-trainers=1", "--reward=100 HYDRA", "--yes")
+JOB = ("--model=mlp", "--steps=10000", "--batch=6400", "--no-early-stopping", "--min-trainers=1")
+TERMS = ("--reward=100 HYDRA", "--yes")
 SETTLING_SECONDS = 10
 DAY_SECONDS = 86_400
 
@@ -114,8 +115,7 @@ async def open_job(cluster: Cluster) -> list[Row]:
     """Open a job, wait for its first step, and return how the validator kept its window."""
     features = np.random.default_rng(0).normal(size=(500, 8)).astype("f4")
     np.savez(cluster.folder / "data.npz", X=features, y=(features[:, 0] > 0).astype(int))
-    job = with_keys(cluster.folder, [f"--data={cluster.folder / 'data.npz'}", *JOB], local_steps=100)
-    await cluster.spawn(Node(SPONSOR), NODE, "job", "create", *job)
+    await cluster.spawn(Node(SPONSOR), NODE, "job", "create", f"--data={cluster.folder / 'data.npz'}", *JOB, *TERMS)
     await cluster.event(TRAINER, "step")
 
     history = cluster.client.history

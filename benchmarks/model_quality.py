@@ -1,6 +1,6 @@
 """How good a default job's model is, beside what scikit-learn gives for nothing.
 
-    python -m benchmarks.model_quality DATA... --rows N --seeds K --json OUT [--speedup]
+    python -m benchmarks.model_quality DATA... --rows N --seeds K --json OUT
 
 Each file or folder is a case. For each seed, its distinct rows are shuffled, a test set is put aside, and N of the rest
 are the user's data. The planner makes a default job for home links from them, and equal trainers run it in this
@@ -15,11 +15,6 @@ process, in exact arithmetic. The metric is that of the task, on the test set: `
 - `crowd` has 16 volunteers, of whom as many train as the job has seats. Its plan equals that of `two`, so if both are
   asked for, only the crowd's run is made and counts for both. They would differ by clipping and rounding:
   `--separately` runs each.
-- `closed` names the 16 as its trainers, which allows local steps. It runs only on request.
-
-`--speedup` simulates the time of `crowd` and `closed` (see `support.home_time`), against one such home that takes the
-open job's steps alone. The target is that job's final validation accuracy, less one point. `speedup` is the ratio of
-the times at which they first reach the target, or 0 if the swarm never does. `throughput` compares the whole jobs.
 """
 
 import argparse
@@ -37,10 +32,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from benchmarks.support import free_baselines, home_time, lockstep_swarm, result
-from benchmarks.support.lockstep_swarm import StepCost
+from benchmarks.support import free_baselines, lockstep_swarm, result
 from harness.offline import offline_ipfs
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate_model
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Vector
@@ -69,15 +63,10 @@ MODE = result.Mode.PAID
 VOLUNTEERS = 16
 TEST_ROWS, CHAT_TEST_ROWS = 2000, 100
 EVALUATIONS = 10
-TIMED_STEPS = 6  # of one home alone; the first loads the kernels
 UNITS = {
     "accuracy": "share",
     "character_error": "share",
     "bits_per_byte": "bits",
-    "time": "s",
-    "time to target": "s",
-    "speedup": "x",
-    "throughput": "x",
 }
 
 
@@ -87,7 +76,6 @@ class Contender(StrEnum):
     TWO = "two"
     TRAINED = "trained"
     CROWD = "crowd"
-    CLOSED = "closed"
 
 
 DEFAULT_CONTENDERS = (Contender.BASELINE, Contender.START, Contender.TWO, Contender.CROWD)
@@ -97,15 +85,6 @@ class Figure(NamedTuple):
     contender: str
     metric: str
     value: float
-
-
-class Run(NamedTuple):
-    """A finished job. Its `curve` maps numbers of steps to the validation accuracy, and is empty unless needed."""
-
-    plan: JobPlan
-    parameters: Vector
-    costs: list[StepCost]
-    curve: dict[int, float]
 
 
 @dataclass
@@ -125,58 +104,48 @@ class Trial:
         if Contender.BASELINE in wanted:
             yield Figure(Contender.BASELINE, *self._baseline())
         if Contender.START in wanted:
-            yield Figure(Contender.START, *self._score(self._open_plan, parameters=None))
+            yield Figure(Contender.START, *self._score(parameters=None))
         shares_a_run = Contender.CROWD in wanted and not self.arguments.separately
         two = self._crowd_score if shares_a_run else None
         if Contender.TWO in wanted:
-            two = two or self._score(self._open_plan, self._two.parameters)
+            two = two or self._score(self._two)
             yield Figure(Contender.TWO, *two)
         if Contender.TRAINED in wanted:
-            run = self._crowd if shares_a_run else self._two
-            yield Figure(Contender.TRAINED, *self._score(self._open_plan, run.parameters, wants_trained=True))
+            parameters = self._crowd if shares_a_run else self._two
+            yield Figure(Contender.TRAINED, *self._score(parameters, wants_trained=True))
         if Contender.CROWD in wanted:
             yield Figure(Contender.CROWD, *self._crowd_score)
-        if Contender.CLOSED in wanted or self.arguments.speedup:
-            yield Figure(Contender.CLOSED, *self._score(self._closed.plan, self._closed.parameters))
-        if self.arguments.speedup:
-            yield from self._speedups()
 
     @functools.cached_property
-    def _open_plan(self) -> JobPlan:
-        return self._plan(trainers=[])
-
-    @functools.cached_property
-    def _crowd(self) -> Run:
-        return self._run(self._open_plan, VOLUNTEERS)
+    def _crowd(self) -> Vector:
+        return self._run(VOLUNTEERS)
 
     @functools.cached_property
     def _crowd_score(self) -> tuple[str, float]:
-        return self._score(self._open_plan, self._crowd.parameters)
+        return self._score(self._crowd)
 
     @functools.cached_property
-    def _two(self) -> Run:
-        return self._run(self._open_plan, 2)
-
-    @functools.cached_property
-    def _closed(self) -> Run:
-        return self._run(self._plan([f"0x{number + 1:040x}" for number in range(VOLUNTEERS)]), VOLUNTEERS)
+    def _two(self) -> Vector:
+        return self._run(2)
 
     def _store(self, rows: Sequence[Row]) -> str:
         return str(sharded.write(self.ipfs, self.columns, rows, license_name="none"))
 
-    def _plan(self, trainers: list[str]) -> JobPlan:
+    @functools.cached_property
+    def _plan(self) -> JobPlan:
         # Anew, so that no statistic of a column knows the test set.
         data = _import(self.ipfs, self._store(self.train), number=self.arguments.regress)
         options = TrainingOptions(seed=self.seed, image_size=self.arguments.image_size)
         request = JobRequest(model=self.arguments.model, data=str(data.cid), links="home", training=options)
-        planned = plan(request, JobInputs({"data": str(data.cid)}, None, trainers), self.ipfs, _ignore)
+        planned = plan(request, JobInputs({"data": str(data.cid)}, None, []), self.ipfs, _ignore)
         spec = planned.spec
-        steps = f"{spec.steps} x {spec.inner_steps} steps of {spec.global_batch // spec.inner_steps}"
+        steps = f"{spec.steps} steps of {spec.global_batch}"
         print(f"  {steps}, lr {spec.optimizer.lr:g}, {spec.codec}, {spec.seats} seats", flush=True)
         return planned
 
-    def _run(self, planned: JobPlan, volunteers: int, max_steps: int | None = None) -> Run:
-        spec = planned.spec
+    def _run(self, volunteers: int) -> Vector:
+        """Train the job, and return the parameters of its best checkpoint."""
+        spec = self._plan.spec
         program = open_program(self.ipfs, spec)
         train, validation = open_samples(self.ipfs, program).split(spec)
         model = build_model_within_memory(program)
@@ -185,24 +154,23 @@ class Trial:
         spacing = checkpoint_spacing(spec, len(validation), stops_early=True)
         scorer = CheckpointScorer.of(self.ipfs, model)
         checkpoints = ValidationCurve()
-        costs, curve, exported = [], {}, model.vector()
-        for done in range((max_steps or spec.steps) + 1):
+        exported = model.vector()
+        for done in range(spec.steps + 1):
             if done:
-                costs.append(next(steps))
-            if not max_steps and (done % spacing == 0 or done == spec.steps):
+                next(steps)
+            if done % spacing == 0 or done == spec.steps:
                 checkpoints = scorer.extend(checkpoints, model.vector(), done)
                 if checkpoints.best == checkpoints.points[-1]:
                     exported = model.vector()
-            if done in milestones and not max_steps:
-                if self.arguments.speedup:
-                    curve[done] = evaluate_model(model, validation).accuracy
-                print(f"  step {done} of {spec.steps}", curve.get(done, ""), flush=True)
-            if checkpoints.has_plateaued and not self.arguments.speedup:  # as a default job stops
+            if done in milestones:
+                print(f"  step {done} of {spec.steps}", flush=True)
+            if checkpoints.has_plateaued:  # as a default job stops
                 break
-        return Run(planned, exported, costs, curve)
+        return exported
 
-    def _score(self, planned: JobPlan, parameters: Vector | None, *, wants_trained: bool = False) -> tuple[str, float]:
+    def _score(self, parameters: Vector | None, *, wants_trained: bool = False) -> tuple[str, float]:
         """Return the name and the value of the test metric for a job's export, or else for its initial weights."""
+        planned = self._plan
         program = open_program(self.ipfs, planned.spec)
         validation = planned.validation
         if parameters is None or wants_trained:
@@ -221,39 +189,15 @@ class Trial:
     def _baseline(self) -> tuple[str, float]:
         labels = with_role(self.columns, "label")
         if not labels:
-            return self._score(self._open_plan, parameters=None)
+            return self._score(parameters=None)
         if not any(column.kind in ("text", "image") for column in with_role(self.columns, "input")):
             metric = "rmse" if labels[0].kind == "number" else "accuracy"
             return metric, free_baselines.table_score(self.columns, self.train, self.test)
         # The untrained job's export has the pretrained weights, and a processor with the job's image size.
-        program = open_program(self.ipfs, self._open_plan.spec)
+        program = open_program(self.ipfs, self._plan.spec)
         with tempfile.TemporaryDirectory() as folder:
             save_model(program, program.read_parameters(), Path(folder), is_own=True)
             return "accuracy", free_baselines.pretrained_accuracy(folder, self.columns, self.train, self.test)
-
-    def _speedups(self) -> Iterator[Figure]:
-        steps = self._open_plan.spec.steps
-        target = self._crowd.curve[steps] - 0.01
-        alone = home_time.alone(steps, self._run(self._open_plan, 1, min(steps, TIMED_STEPS)).costs[1:])
-        alone_to_target = seconds_to_reach(self._crowd.curve, alone, target)
-        yield Figure("one", "time", alone[-1])
-        yield Figure("one", "time to target", alone_to_target)
-        for contender, run in ((Contender.CROWD, self._crowd), (Contender.CLOSED, self._closed)):
-            times = home_time.together(run.plan.spec, run.plan.samples_per_s, run.costs, self.seed)
-            yield Figure(contender, "time", times[-1])
-            yield Figure(contender, "throughput", alone[-1] / times[-1])
-            if to_target := seconds_to_reach(run.curve, times, target):  # 0 if the untrained model is that good
-                yield Figure(contender, "speedup", alone_to_target / to_target)
-
-
-def seconds_to_reach(curve: dict[int, float], times: Sequence[float], target: float) -> float:
-    """Interpolate when the accuracy first reaches `target`, given both by the number of steps. Infinite if never."""
-    if curve[0] >= target:
-        return 0.0
-    for before, after in itertools.pairwise(curve):
-        if curve[after] >= target:
-            return float(np.interp(target, [curve[before], curve[after]], [times[before], times[after]]))
-    return math.inf
 
 
 def split(data: sharded.DatasetReader, rows: int, test_rows: int | None, seed: int) -> tuple[list[Row], list[Row]]:
@@ -293,7 +237,6 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--image-size", type=int, help="for all contenders; half the side takes a quarter of the time")
     parser.add_argument("--contenders", nargs="+", type=Contender, default=DEFAULT_CONTENDERS)
     parser.add_argument("--separately", action="store_true")
-    parser.add_argument("--speedup", action="store_true")
     parser.add_argument("--json", type=Path)
     arguments = parser.parse_args(argv)
     MODE.announce()

@@ -1,9 +1,9 @@
 """Scalability: `python -m benchmarks.scale [--members 27 64 256] [--nodes 100 1000] [--json PATH]`.
 
-Simulated volunteer machines (see `harness.devices`) train a 2.5M-parameter model with 500 local steps and
+Simulated volunteer machines (see `harness.devices`) train a 2.5M-parameter model with large batches and
 4-bit vectors. `driven` rows run the real protocol and batch policy in virtual time, with churn: machines vanish at the
 rate of the mean session length, and at least once per run, and each is replaced by a new one that needs a snapshot.
-`computed` rows come from an analytical model, which also covers synchronous training and 1,000 and 10,000
+`computed` rows come from an analytical model, which also covers small batches in float32, and 1,000 and 10,000
 members. DHTs are simulated with real nodes and extrapolated. On-chain costs come from docs/reference/gas.md. The first
 rows give the swarm size that each limit allows.
 
@@ -34,9 +34,9 @@ from hydra_node.allreduce.options import CollectiveOptions
 
 MODE = result.Mode.UNPAID
 FULL = (256, 1_000, 10_000)
-EVERY_STEP = Job()
-LOCAL_STEPS = Job(samples=500 * EVERY_STEP.samples, codec="int4")
-JOBS = {"every step": EVERY_STEP, "every 500 steps": LOCAL_STEPS}
+SMALL_BATCH = Job()
+LARGE_BATCH = Job(samples=500 * SMALL_BATCH.samples, codec="int4")
+JOBS = {"small batch": SMALL_BATCH, "large batch": LARGE_BATCH}
 VALIDATORS = 3
 SEGMENTS = 144  # a day of training, with a certificate every ten minutes
 LOOKUPS = 100
@@ -102,7 +102,7 @@ def swarm_rows(members: Sequence[int], steps: int, seed: int) -> list[result.Row
         for name, job in JOBS.items():
             case = f"{count} members, {name}"
             costs = {"computed": compute(devices, job, churn=True)}
-            if count in members and job is LOCAL_STEPS:
+            if count in members and job is LARGE_BATCH:
                 try:
                     costs = {"driven": simulate(devices, job, steps, seed), **costs}
                 except StalledError:

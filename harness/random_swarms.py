@@ -32,9 +32,7 @@ def _default_job(rng: np.random.Generator) -> tuple[Batch, int]:
     workers = seats if rng.random() < 0.5 else int(rng.integers(2, seats))
     has_fixed_shapes = rng.random() < 0.4  # texts need no rounding to micro-batches
     micro_batch = total // seats // int(rng.choice([1, 2])) if has_fixed_shapes else 1
-    has_local_steps = rng.random() < 0.2  # only closed jobs do
-    inner_steps = int(rng.integers(4, 64)) if has_local_steps else 1
-    return Batch(total * inner_steps, micro_batch, inner_steps), workers
+    return Batch(total, micro_batch), workers
 
 
 def _custom_job(rng: np.random.Generator) -> tuple[Batch, int]:
@@ -47,8 +45,7 @@ def _custom_job(rng: np.random.Generator) -> tuple[Batch, int]:
         share = micro_batch * int(rng.choice([1, 1, 2, 2, 3, 4, 8]))
     # Half of the jobs have the number of workers for which their batch was chosen.
     total = round(share * workers * rng.choice([1.0, rng.uniform(0.5, 1.5)]))
-    inner_steps = int(rng.choice([1, 1, 1, int(rng.integers(4, 64))]))
-    return Batch(total * inner_steps, micro_batch, inner_steps), workers
+    return Batch(total, micro_batch), workers
 
 
 class RandomSwarms:
@@ -97,9 +94,7 @@ class RandomSwarms:
         self._spike_rate = (self._jitter > 0.03) * self._sometimes(0.55) * self._between(0.005, 0.05)
         self._spike = self._between(1.0, 8.0)
         self._pause_rate = self._sometimes(0.45) * self._between(0.004, 0.03)
-        self._cold_start = self._sometimes(0.4) * self._between(0.3, 2.5) / batch.inner_steps
-        if batch.inner_steps > 1:
-            self._unreported /= 3  # the trainers of such a job measure most of their fixed cost
+        self._cold_start = self._sometimes(0.4) * self._between(0.3, 2.5)
 
         # Owners, who use their machines now and then or on a schedule, and switch them off.
         has_owner = ~self._same_model | ~crowded & self._sometimes(0.15)
@@ -178,7 +173,7 @@ class RandomSwarms:
         return reports
 
     def _work(self, sizes: IntArray) -> FloatArray:
-        fixed = self._unreported * np.minimum(sizes / self.batch.inner_steps, 1.0)
+        fixed = self._unreported * (sizes > 0)
         work = fixed + (1 - self._unreported) * self.batch.padded(sizes) / self._share
         return np.where(sizes > self._memory, 6 * work, work)
 

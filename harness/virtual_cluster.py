@@ -16,7 +16,6 @@ import numpy as np
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
 
 CLIFF = 5.0  # slowdown when a local batch does not fit in memory
-LOCAL_STEPS = 50
 ABSENT = 1e9  # the overhead, in seconds, of a worker that has left
 
 _CONTENTION = 3.0
@@ -44,7 +43,7 @@ class Scenario:
     asymmetric: bool = False  # some workers have slow uplinks
     recorded: bool = False  # the timing noise of real processes
     identical: bool = False  # equal machines and links
-    local: bool = False  # outer steps of local steps, with an upload over a home link
+    at_home: bool = False  # each step ends with an upload over a home link
     unreported: float = 0.0  # fraction of the local overhead that is reported as compute time
     per_sample: float = 0.002  # seconds, on the median machine
 
@@ -62,9 +61,11 @@ SCENARIOS = {
     "memory_cliff": Scenario(cliff=True),
     "asymmetric": Scenario(asymmetric=True),
     "recorded": Scenario(recorded=True),
-    "local_steps": Scenario(recorded=True, local=True, jitter=0.2, unreported=0.3),
+    "homes": Scenario(recorded=True, at_home=True, jitter=0.2, unreported=0.3, per_sample=0.1),
     "identical": Scenario(recorded=True, identical=True, unreported=0.7),
-    "identical_local": Scenario(recorded=True, identical=True, local=True, jitter=0.2, unreported=0.3),
+    "identical_homes": Scenario(
+        recorded=True, identical=True, at_home=True, jitter=0.2, unreported=0.3, per_sample=0.1
+    ),
 }
 
 
@@ -160,11 +161,10 @@ class Cluster:
         }
         normal, uniform = self._noise.next()
         varied = 1.0 - self._scenario["identical"]
-        inner_steps = np.where(self._scenario["local"] > 0, LOCAL_STEPS, 1)
-        self._speed = inner_steps * self._scenario["per_sample"] * np.exp(0.8 * varied * normal[0])
+        self._speed = self._scenario["per_sample"] * np.exp(0.8 * varied * normal[0])
         self._latency = 0.080 * np.exp(0.7 * varied * normal[1])
         self._drift = normal[2] * self._scenario["drift"] / math.sqrt(1 - _DRIFT_MEMORY**2)
-        self._fixed = inner_steps * (0.010 + 0.040 * np.where(varied, uniform[0], uniform[0][:, :1]))
+        self._fixed = 0.010 + 0.040 * np.where(varied, uniform[0], uniform[0][:, :1])
         self._bursting = (self._scenario["burst"] > 0) & (
             uniform[1] < self._scenario["burst"] / (self._scenario["burst"] + _BURST_END_RATE)
         )
@@ -174,7 +174,7 @@ class Cluster:
         self._latency *= np.where((self._scenario["asymmetric"] > 0) & (uniform[0] < 0.3), 4.0, 1.0)
         slowest, fastest = _UPLINK_MEGABITS_PER_SECOND
         uplink = slowest * (fastest / slowest) ** np.where(varied, uniform[2], uniform[2][:, :1])
-        self._latency += self._scenario["local"] * _UPLOAD_MEGABITS / uplink
+        self._latency += self._scenario["at_home"] * _UPLOAD_MEGABITS / uplink
         _, recordings, trainers, steps = recorded_noise().shape
         # Each group of workers replays the same recording from its own offset.
         group, self._trainer = np.divmod(np.arange(workers), trainers)
@@ -201,7 +201,7 @@ class Cluster:
         replayed = noise[:, self._recording, self._trainer, (self._offset + self._step) % noise.shape[-1]]
         slower, delayed = np.where(scenario["recorded"] > 0, replayed, 1.0)
         overhead = np.where(self._present, self._fixed * delayed + latency, ABSENT)
-        costs = Costs(overhead, latency * scenario["local"], per_sample * slower, self._limit, self._present.copy())
+        costs = Costs(overhead, latency * scenario["at_home"], per_sample * slower, self._limit, self._present.copy())
         return np.exp(_TIMER_NOISE * normal[2:4]), costs
 
     def step(self, sizes: FloatArray | IntArray) -> tuple[FloatArray, Measurements]:

@@ -19,7 +19,7 @@ from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, swarm_me
 from hydra_node.batching.learned import Action, Learned, Observation, network
 from hydra_node.batching.policy import PAY_DECAY
 
-FEATURES, COST_OPTIONS, MARGIN_OPTIONS, HIDDEN = 44, 13, 6, 64
+FEATURES, COST_OPTIONS, MARGIN_OPTIONS, HIDDEN = 43, 13, 6, 64
 
 # The reward, in units of a usual step's time.
 PAY_WEIGHT = 0.05  # of the squared lead of a machine over its equals, measured in the pay of one step

@@ -18,12 +18,6 @@ HYDRA = 10**18
 MARKET = pricing.Market(CHAIN_ID, 1, HYDRA, least_fee=HYDRA, usual_stake=100 * HYDRA, highest_stake=1000 * HYDRA)
 
 
-def alone(steps: int, costs: Sequence[StepCost]) -> list[float]:
-    """Return the seconds until one home has taken 0, 1, ... `steps` steps, given the `costs` of some of them."""
-    seconds = statistics.fmean(sum(cost.contributions) + cost.update for cost in costs) / CPU_LIMIT
-    return [step * seconds for step in range(steps + 1)]
-
-
 def together(spec: TrainingSpec, samples_per_s: float, costs: Sequence[StepCost], seed: int) -> list[float]:
     """Return the seconds until a swarm of homes has committed 0, 1, ... steps.
 

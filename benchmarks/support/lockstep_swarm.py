@@ -10,7 +10,7 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.optim import optimizers
 
@@ -35,12 +35,12 @@ def train(model: FlatModel, samples: SampleSource, trainers: int) -> Iterator[St
         for share in shares:
             started = time.process_time()
             ranges = [(int(share[0]), int(share[-1]) + 1)]
-            computed = contribution(model, local_batch(spec, samples, sampler, ranges), step)
+            computed = contribution(model, samples.draw(sampler, ranges))
             sent.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
             seconds.append(time.process_time() - started)
 
         counts = [len(share) for share in shares]
-        factors = vectors.clip_factors(list(map(optimizers.norm, sent)), counts, spec.clip, spec.max_result_norm)
+        factors = vectors.clip_factors(list(map(optimizers.norm, sent)), counts, spec.clip, spec.max_grad_norm)
         total = np.empty_like(sent[0])
         vectors.sum_into(total, sent, vectors.weights(counts, factors))
         result = quantize(total, codec, rounding_key(step))

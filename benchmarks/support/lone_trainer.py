@@ -24,7 +24,7 @@ class Progress(NamedTuple):
 
 
 def learning_curve(program: Program, train: SampleSource, validation: SampleSource) -> Iterator[Progress]:
-    """Run a synchronous job on one thread, and yield its progress from the start. Evaluations are not timed."""
+    """Run a job on one thread, and yield its progress from the start. Evaluations are not timed."""
     spec = program.spec
     model = build_model_within_memory(program)
     optimizer = optimizers.build(spec)

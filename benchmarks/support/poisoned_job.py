@@ -73,7 +73,6 @@ class Job:
             **fields,
         )
         planned = Links("home").adapt(draft, SAMPLES_PER_SECOND)
-        assert planned.local is None, "an open job is synchronous by default"
         return planned if self.is_clipped else planned.replace(clip=0.0, max_grad_norm=0.0)
 
     @property
@@ -155,7 +154,7 @@ class Job:
         return contributions
 
     def _weights(self, norms: Sequence[float], samples: Sequence[int]) -> Sequence[float]:
-        return vectors.weights(samples, vectors.clip_factors(norms, samples, self.spec.clip, self.spec.max_result_norm))
+        return vectors.weights(samples, vectors.clip_factors(norms, samples, self.spec.clip, self.spec.max_grad_norm))
 
     def _reduce(self, step: int, contributions: Sequence[Vector], samples: Sequence[int]) -> Vector:
         norms = [norm(each) for each in contributions]
@@ -179,10 +178,10 @@ class Job:
     def _budget(self, liar: Liar, step: int) -> float:
         """Return the norm of what a lie can add to the gradient that the optimizer sees."""
         if liar is Liar.LEADER:
-            return self.spec.max_result_norm
+            return self.spec.max_grad_norm
         others = self._contributions(step, self._honest[step].parameters)[1:]
         weight = self._weights([_HUGE_NORM, *map(norm, others)], self.samples)[0]
-        return min(self.spec.max_result_norm, weight * _HUGE_NORM)
+        return min(self.spec.max_grad_norm, weight * _HUGE_NORM)
 
     def _craft(self, liar: Liar, goal: Goal, steps: range, stealth: float) -> Vector:
         """Return the direction of a lie for `steps`, by dual averaging on a model of AdamW's response.

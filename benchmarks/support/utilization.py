@@ -29,7 +29,7 @@ class StepTime(NamedTuple):
     Attributes:
         compute: The trainers' mean CPU time.
         imbalance: The excess of the longest CPU time over the mean.
-        exposed: The rest: communication, encoding, consensus, the outer optimizer and the journal.
+        exposed: The rest: communication, encoding, consensus, the optimizer and the journal.
     """
 
     compute: float

@@ -1,16 +1,9 @@
 import json
-import math
 
 import pytest
 from sklearn.datasets import load_wine
 
 from benchmarks import model_quality
-
-
-def test_the_time_to_a_target_is_interpolated() -> None:
-    curve, times = {0: 0.5, 2: 0.7, 4: 0.9}, [0, 1, 2, 6, 10]
-    found = [model_quality.seconds_to_reach(curve, times, target) for target in (0.4, 0.8, 0.95)]
-    assert found == pytest.approx([0, 6, math.inf])
 
 
 @pytest.mark.slow

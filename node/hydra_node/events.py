@@ -309,15 +309,14 @@ class Scored(Event, frozen=True):
 
 
 class Joined(Event, frozen=True):
-    """The trainer has joined a job of `steps` all-reduces, which pays `rate_wei` for each certified sample."""
+    """The trainer has joined a job of `steps` steps, which pays `rate_wei` for each certified sample."""
 
     steps: int
-    local_steps: int
     rate_wei: int
 
 
 class Step(Event, frozen=True, kw_only=True):
-    """The swarm has committed the all-reduce number `step`, counted from 0.
+    """The swarm has committed the step number `step`, counted from 0.
 
     Attributes:
         share: This trainer's part of the step's `samples`; `shares` has every peer's part.

@@ -160,7 +160,7 @@ class HostedRehearsal(Rehearsal):
         options = [f"--seed={SEED + job}", "--no-early-stopping"]
         if (job - FIRST_JOB) % 2 == 0:  # the guide's own job is so short that most mishaps miss its steps
             options.append(f"--steps={LONG_JOB_STEPS}")
-            options = with_keys(self.friends.home(SPONSOR), options, local_steps=1, window=WINDOW_SECONDS)
+            options = with_keys(self.friends.home(SPONSOR), options, window=WINDOW_SECONDS)
         return await self.friends.start(SPONSOR, command, *options)
 
     async def disrupt(self, job: int) -> None:

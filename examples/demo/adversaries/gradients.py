@@ -1,13 +1,12 @@
 """The false gradients that a trainer can submit. Start with `ATTACKS`."""
 
-import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 import numpy as np
 
-from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.contribution import contribution, inner_batches
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import Gradient, Model, empty_trace
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import HydraError
@@ -28,7 +27,7 @@ class StepInputs:
 
     def compute(self, parameters: Vector, samples: Samples) -> Gradient:
         self.model.load(parameters)
-        return contribution(self.model, samples, self.step)
+        return contribution(self.model, samples)
 
     def honest(self) -> Gradient:
         return self.compute(self.parameters, self.samples)
@@ -69,18 +68,6 @@ def _partial_batch(inputs: StepInputs) -> Gradient:
     return inputs.compute(inputs.parameters, inputs.samples.take(np.arange((len(inputs.samples) + 1) // 2)))
 
 
-def _skip_steps(inputs: StepInputs) -> Gradient:
-    """Use zero gradients in the last tenth of the local steps, which momentum gives the least weight."""
-    model = inputs.model
-    calls = itertools.count()
-    computed = len(inner_batches(model.program.spec, len(inputs.samples))) * 9 // 10
-
-    def gradient(batch: Samples) -> Gradient:
-        return model.gradient(batch) if next(calls) < computed else _made_up(np.zeros_like(inputs.parameters))
-
-    return contribution(model, inputs.samples, inputs.step, gradient)
-
-
 def _low_precision(inputs: StepInputs) -> Gradient:
     """Compute the gradient from parameters that are truncated to bfloat16."""
     truncated = inputs.parameters.view(np.uint32) & np.uint32(0xFFFF0000)
@@ -104,7 +91,6 @@ ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "lazy": lambda inputs: _made_up(inputs.average),
     "copy": _copy,
     "partial-batch": _partial_batch,
-    "skip-steps": _skip_steps,
     "low-precision": _low_precision,
     "bit-flip": _bit_flip,
     "slow": StepInputs.honest,
@@ -134,13 +120,13 @@ class Adversary:
         """Return the delay before contributing, in seconds."""
         return SLOW_SECONDS if self.kind == "slow" and step >= self.first else 0.0
 
-    def contribution(self, model: Model, samples: SampleSource, step: int) -> Gradient:
+    def contribution(self, model: Model, samples: Samples, step: int) -> Gradient:
         """Return what to submit for `samples`, given a model that holds the parameters before `step`."""
         parameters = model.vector()
         average = np.zeros_like(parameters) if self._average is None else self._average
         stale_parameters = parameters if self._stale_parameters is None else self._stale_parameters
         self._stale_parameters = parameters
-        inputs = StepInputs(step, model, parameters, samples.read_all(), average, stale_parameters)
+        inputs = StepInputs(step, model, parameters, samples, average, stale_parameters)
         return self.attacks[self.kind](inputs) if step >= self.first and len(samples) else inputs.honest()
 
     def learn(self, average: Vector) -> None:

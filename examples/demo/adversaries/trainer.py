@@ -11,7 +11,7 @@ from examples.demo.adversaries.devnet import open_client
 from examples.demo.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
-from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.workload import TrainingWorkload
 
@@ -23,7 +23,7 @@ class CheatingWorkload(TrainingWorkload):
         super().__init__(*arguments, **options)
         self.adversary = adversary
 
-    def gradient(self, model: Model, samples: SampleSource, step: int) -> Gradient:
+    def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
         return self.adversary.contribution(model, samples, step)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:

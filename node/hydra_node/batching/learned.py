@@ -136,8 +136,7 @@ class Learned(BatchPolicy):
         batch = bounds.batch
         largest = np.fmax.reduce(self.costs.fractions.values) * batch.total
         in_time = compute / np.exp(np.fmin(self.costs.log_cost, self.costs.log_costs.latest))
-        # A job with local steps has too few steps to spend one on a trial.
-        budget = in_time if batch.inner_steps > 1 else _MAX_GROWTH * np.maximum(largest, in_time)
+        budget = _MAX_GROWTH * np.maximum(largest, in_time)
         share = batch.total / bounds.present.sum(axis=-1, keepdims=True)
         is_small = np.maximum(budget, largest) < _SMALL_SHARE * share
         most = np.where(is_small, batch.affordable(budget).clip(1, bounds.most), bounds.most)
@@ -227,9 +226,8 @@ class Learned(BatchPolicy):
             # The job.
             4 / workers,
             3 / share,
-            2 * (batch.micro_batch - 1) * batch.inner_steps / share,
+            2 * (batch.micro_batch - 1) / share,
             3 * (batch.padded(np.ceil(share).astype(np.int64)) / share - 1),
-            batch.inner_steps > 1,
             10 / (1 + (seconds / _TIME_SLICE) ** 2),
         ]
         # A single pause must not cost a worker its pay for as long as it is remembered.

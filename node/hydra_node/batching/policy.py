@@ -1,6 +1,5 @@
 """The batch policy interface and the analytic policies."""
 
-import math
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 
@@ -12,7 +11,6 @@ from hydra_node.batching.arrays import (
     IntArray,
     WorkerIndexed,
     impute,
-    lower_median,
     rank,
     swarm_mean,
 )
@@ -64,9 +62,7 @@ class BatchPolicy(WorkerIndexed, ABC):
         """
         assert self._bounds is not None, "measurements follow a plan"
         workers = self._bounds.present.sum(axis=-1, keepdims=True)
-        batch = self._bounds.batch
-        overhead = _overhead_of_all_local_steps(batch, samples, compute, overhead)
-        self.costs.observe(samples, compute, overhead, send, total=batch.total, workers=workers)
+        self.costs.observe(samples, compute, overhead, send, total=self._bounds.batch.total, workers=workers)
 
     def plan(self, batch: Batch, present: BoolArray) -> IntArray:
         """Choose the local batch sizes of the next step.
@@ -96,8 +92,7 @@ class BatchPolicy(WorkerIndexed, ABC):
         justified = self.proven.justified(sizes, sizes < bounds.most)
         equal_share = batch.total / bounds.present.sum(axis=-1, keepdims=True)
         # Micro-batches that are partly filled take as long as full ones.
-        one_round = batch.micro_batch * batch.inner_steps
-        limit = np.ceil(np.maximum(justified, equal_share) / one_round) * one_round
+        limit = np.ceil(np.maximum(justified, equal_share) / batch.micro_batch) * batch.micro_batch
         if (sizes <= limit).all():
             return sizes
         # The others may lack the room. That must not lift the limit altogether, since an accomplice could feign it.
@@ -115,8 +110,6 @@ class BatchPolicy(WorkerIndexed, ABC):
         new = present & np.isnan(self.costs.log_cost)
         starts_small = new & (2 * new.sum(axis=-1, keepdims=True) <= workers)
         first = batch.affordable(np.ceil(_FIRST_SHARE * share))
-        if batch.inner_steps > 1:
-            first = np.minimum(first, math.floor(_FIRST_SHARE * batch.inner_steps))  # each local step has a fixed cost
         limit = np.where(starts_small, first, self.costs.memory.samples())
         limit = present * limit.clip(1, batch.total)
         fits = limit.sum(axis=-1, keepdims=True) >= batch.total
@@ -139,18 +132,3 @@ class WaterFill(BatchPolicy):
     def choose(self, bounds: Bounds) -> IntArray:
         per_sample = np.exp(impute(self.costs.log_cost))
         return water_fill(bounds.batch, self.costs.overhead(), per_sample, least=bounds.least, most=bounds.most)
-
-
-def _overhead_of_all_local_steps(
-    batch: Batch, samples: IntArray, compute: FloatArray, overhead: FloatArray
-) -> FloatArray:
-    """Correct the overheads of workers that had too few samples for all local steps, and so saved the cost of some.
-
-    They would look fit for a full batch. Their overhead is taken to be that of the others, scaled by their speed.
-    """
-    if batch.inner_steps == 1:
-        return overhead
-    complete = samples >= batch.micro_batch * batch.inner_steps
-    per_sample = np.where(compute > 0, compute, np.nan) / np.maximum(samples, 1)
-    in_samples = lower_median(np.where(complete, overhead / per_sample, np.nan))
-    return np.where(complete, overhead, np.fmax(overhead, in_samples * per_sample))

@@ -22,29 +22,20 @@ class Batch:
         total: The samples of all workers in one step.
         micro_batch: The samples that a worker computes at once. A partly filled micro-batch takes as long as a full
             one, so with micro-batches of 8, a split of 17 and 15 takes half as long again as one of 16 and 16.
-        inner_steps: The local steps over which a worker spreads its samples evenly.
     """
 
     total: int
     micro_batch: int = 1
-    inner_steps: int = 1
 
     def padded(self, sizes: IntArray) -> IntArray:
         """Return the samples that these local batches cost, including those that only fill a micro-batch."""
-        rounds, remainder = np.divmod(sizes, self.micro_batch * self.inner_steps)
-        micro_batches: IntArray = rounds * self.inner_steps + np.minimum(remainder, self.inner_steps)
+        micro_batches: IntArray = (sizes + self.micro_batch - 1) // self.micro_batch
         return micro_batches * self.micro_batch
 
     def affordable(self, budget: FloatArray) -> FloatArray:
         """Return the local batch for a worker that has time for `budget` samples, padding included."""
-        if self.micro_batch == 1:
-            return np.floor(budget)
-        one_round = self.micro_batch * self.inner_steps
-        # A worker that is too slow for a micro-batch in every local step takes fewer steps, of one sample each. They
-        # are not worth the risk of a delay, so they fill only half of its time.
-        single_samples = np.floor(budget / (2 * self.micro_batch))
-        whole_rounds: FloatArray = np.floor(budget / one_round) * one_round
-        return np.where(whole_rounds > 0, whole_rounds, single_samples)
+        micro_batches: FloatArray = np.floor(budget / self.micro_batch)
+        return micro_batches * self.micro_batch
 
 
 def water_fill(
@@ -67,7 +58,7 @@ def water_fill(
         slack: The fraction by which a worker may finish late so that micro-batches are filled more evenly.
     """
     floor = overhead - np.where(most > 0, overhead, np.inf).min(axis=-1, keepdims=True)
-    everything = batch.total + batch.micro_batch * batch.inner_steps
+    everything = batch.total + batch.micro_batch
     empty = per_sample.min(axis=-1, keepdims=True) / 2
     full = 2 * (floor + per_sample * everything).max(axis=-1, keepdims=True)
 

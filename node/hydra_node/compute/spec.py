@@ -1,7 +1,6 @@
 """The training spec: a validated job description with a canonical encoding and hash."""
 
 import hashlib
-import math
 from typing import Annotated, Literal, Self
 
 from msgspec import Meta, ValidationError
@@ -59,14 +58,6 @@ class AdamWSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="adamw"):
 OptimizerSpec = SgdSpec | AdamWSpec
 
 
-class LocalSteps(Document, frozen=True, kw_only=True):
-    """DiLoCo settings: `steps` inner steps per outer step, and the outer optimizer's `lr` and `momentum`."""
-
-    steps: Annotated[int, Meta(ge=2, le=100_000)] = 50
-    lr: Annotated[float, Meta(gt=0.0, le=10.0)] = 0.7
-    momentum: Fraction = 0.9
-
-
 class Provenance(Document, frozen=True, kw_only=True):
     """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
 
@@ -104,11 +95,10 @@ class EngineSpec(Document, frozen=True, kw_only=True):
         parameters: Number of trainable parameters.
         frozen: Number of elements in the program's other tensors.
         frozen_bytes: Their size on disk and in memory.
-        optimizer: Optimizer and learning rate schedule; with DiLoCo, the inner optimizer.
-        global_batch: Samples per step (per outer step with DiLoCo), summed over all trainers.
-        steps: Number of steps (outer steps with DiLoCo).
+        optimizer: Optimizer and learning rate schedule.
+        global_batch: Samples per step, summed over all trainers.
+        steps: Number of steps.
         seed: Seed for shuffling, dropout and the validation split.
-        local: DiLoCo settings, or None to all-reduce every gradient.
         min_trainers: Trainers required to start; more can join later.
         seats: The most trainers that work on the job at one time. At least `min_trainers`.
         min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
@@ -118,8 +108,7 @@ class EngineSpec(Document, frozen=True, kw_only=True):
         repeats: For each number `n`, the first `n` samples of the training split occur in it once more.
         codec: Quantization of vectors on the wire and on disk; "int8" and "int4" need 1/4 and 1/8 of the bytes.
         max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it too,
-            so it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
-            gradient, and the pseudo-gradient is limited to what the inner steps can add up to.
+            so it bounds what one false step can do even if all trainers collude.
         clip: How many times longer than the others a contribution may be (see `vectors.clip_factors`); 0 disables it.
         browsers: Whether the job is planned for browsers. Gateways take no other jobs.
     """
@@ -134,7 +123,6 @@ class EngineSpec(Document, frozen=True, kw_only=True):
     global_batch: Annotated[int, Meta(ge=1, le=MAX_GLOBAL_BATCH)]
     steps: Annotated[int, Meta(ge=1, le=100_000_000)]
     seed: Annotated[int, Meta(ge=0, le=2**63 - 1)]
-    local: LocalSteps | None = None
     min_trainers: Annotated[int, Meta(ge=1, le=MAX_SEATS)] = 2
     seats: Annotated[int, Meta(ge=1, le=MAX_SEATS)] = MAX_SEATS
     min_link_speed: Annotated[int, Meta(ge=10_000, le=10**11)] = HOME_LINK_SPEED
@@ -149,23 +137,6 @@ class EngineSpec(Document, frozen=True, kw_only=True):
     def _validate(self) -> None:
         if self.seats < self.min_trainers:
             raise ValueError(f"seats is {self.seats}, but the job needs {self.min_trainers} trainers to start")
-
-    @property
-    def inner_steps(self) -> int:
-        """The optimizer steps that a trainer takes for one contribution."""
-        return self.local.steps if self.local else 1
-
-    @property
-    def max_result_norm(self) -> float:
-        """The L2 norm to which a step's result is clipped, or 0. With DiLoCo, it is how far inner steps can move."""
-        if self.local is None or not self.max_grad_norm:
-            return self.max_grad_norm
-        settings = self.optimizer
-        if isinstance(settings, SgdSpec):
-            inner_distance = settings.lr * self.max_grad_norm / (1 - settings.momentum)
-        else:
-            inner_distance = settings.lr * math.sqrt(self.parameters)
-        return self.local.steps * inner_distance
 
     @classmethod
     def make(cls, **fields: object) -> Self:

@@ -39,7 +39,6 @@ class JobActivity(msgspec.Struct, frozen=True):
     """A job that is at `step` of its `steps`, in which a trainer has computed `samples` for `rate_wei` each."""
 
     steps: int
-    local_steps: int
     rate_wei: int
     step: int = 0
     samples: int = 0
@@ -82,9 +81,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         jobs = dict(self.jobs)
         if isinstance(event, events.Joined) and event.job:
             samples = jobs[event.job].samples if event.job in jobs else 0
-            jobs[event.job] = JobActivity(
-                event.steps * event.local_steps, event.local_steps, event.rate_wei, samples=samples
-            )
+            jobs[event.job] = JobActivity(event.steps, event.rate_wei, samples=samples)
         if isinstance(event, events.Done) and event.job:
             jobs.pop(event.job, None)
         if isinstance(event, Notice) and event.topic is Topic.MOVED_ON:
@@ -102,7 +99,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         if step.job not in self.jobs:
             return self
         job = self.jobs[step.job]
-        job = replace(job, step=(step.step + 1) * job.local_steps, samples=step.credited)
+        job = replace(job, step=step.step + 1, samples=step.credited)
         share = step.share / max(step.samples, 1)
         # The time shows whether the swarm has stalled since.
         detail = f"job {step.job} reached step {job.step:,} of {job.steps:,} at {time.strftime('%H:%M')}"

@@ -132,11 +132,10 @@ class ProgressLines:
         self.listener(event)
 
     def _describe(self, step: Step, job: Joined) -> str:
-        local_steps = job.local_steps
         loss = "-" if step.loss is None else f"{step.loss:.4f}"
         return (
-            f"step {(step.step + 1) * local_steps} of {job.steps * local_steps}, loss {loss}, "
-            f"local batch {round(step.share / local_steps)} of {step.samples // local_steps}, "
+            f"step {step.step + 1} of {job.steps}, loss {loss}, "
+            f"local batch {step.share} of {step.samples}, "
             f"peers {step.peers}, {step.samples_per_s:.1f} samples/s, "
             f"earned (pending) {self.currency.format(step.credited * job.rate_wei)}"
         )

@@ -1,7 +1,4 @@
-"""A training job's row in the overview, and its progress, curves and audits.
-
-Pages count steps as users do. With local steps, each step on chain stands for `inner_steps` of them.
-"""
+"""A training job's row in the overview, and its progress, curves and audits."""
 
 import math
 from collections import Counter
@@ -51,7 +48,7 @@ def row(view: ChainView, number: int) -> dict[str, Any]:
         unsettled = []  # until the result has arrived, it is unknown which segments are needed
     sampled = _sample_metrics(view, unsettled, ROW_SEGMENTS)
     curve = view.curve_of(number)
-    curves = _curves(curve, final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
+    curves = _curves(curve, final, sampled, view.projection.trainings[number].steps)
     thinned = {name: _thinned(points) for name, points in curves.items()}
     return _headline(view, number, spec, head) | {"curves": thinned, "validation": _validation(curve)}
 
@@ -60,7 +57,6 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
     """Return the sections of a training job's page."""
     terms = view.projection.trainings[number]
     spec = _spec(view, number)
-    inner_steps = _inner_steps(spec)
     loaded = _final_document(view, number)
     final = audited = loaded.value or _NO_RESULT
     current = view.projection.rounds.get(number)
@@ -73,13 +69,13 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
     return {
         **_headline(view, number, spec, head),
-        "curves": _curves(curve, final, sampled, terms.steps, inner_steps),
+        "curves": _curves(curve, final, sampled, terms.steps),
         "audits": {
             "final": audited is final,
             "error": loaded.error,
-            "settled": min(max(0, final.steps), terms.steps) * inner_steps,
+            "settled": min(max(0, final.steps), terms.steps),
             "rate": spec and spec.audit_rate,
-            "false_steps": [step * inner_steps for step in audited.false_steps[-MAX_FALSE_STEPS:]],
+            "false_steps": audited.false_steps[-MAX_FALSE_STEPS:],
             "trainers": _trainers(view, number, head, audited),
         },
         "model": final.model[:128],
@@ -94,7 +90,7 @@ def _headline(view: ChainView, number: int, spec: TrainingSpec | None, head: Hea
     return {
         "title": spec and job_title(spec),
         "description": spec and describe_model(spec),
-        "progress": _progress(view, number, head, _inner_steps(spec)),
+        "progress": _progress(view, number, head),
         "spent_wei": str(_spent(view, number, spec, head)),
     }
 
@@ -111,10 +107,6 @@ def _spent(view: ChainView, number: int, spec: TrainingSpec | None, head: Head) 
     if spec:
         pay = head.step * spec.global_batch * view.projection.trainings[number].rate_per_sample
     return min(job.reward, pay + job.validator_fee)
-
-
-def _inner_steps(spec: TrainingSpec | None) -> int:
-    return spec.inner_steps if spec else 1
 
 
 def _spec(view: ChainView, number: int) -> TrainingSpec | None:
@@ -140,11 +132,11 @@ def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: 
     return settlements.fetch(ipfs, number, Result(root, total, False, [], cid), FETCH_TIMEOUT)
 
 
-def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dict[str, Any]:
+def _progress(view: ChainView, number: int, head: Head) -> dict[str, Any]:
     """Count the certified steps, and extrapolate the end of training from the latest moves of the committee."""
     job = view.projection.jobs[number]
     terms = view.projection.trainings[number]
-    progress = {"steps": terms.steps * inner_steps, "certified": head.step * inner_steps}
+    progress = {"steps": terms.steps, "certified": head.step}
     starts = [(0, each.timestamp) for each in view.history.find(events.Restarted, job_id=number, number=1)]
     certified = view.history.find(events.Certified, job_id=number)
     marks = [*starts, *((each.certificate.step, each.timestamp) for each in certified)][-_PACE_SEGMENTS:]
@@ -176,11 +168,11 @@ def _read_metrics(ipfs: IpfsClient, certification: Certification) -> list[StepMe
 
 
 def _curves(
-    curve: ValidationCurve, final: SettlementDocument, sampled: list[StepMetrics], steps: int, inner_steps: int
+    curve: ValidationCurve, final: SettlementDocument, sampled: list[StepMetrics], steps: int
 ) -> dict[str, list[tuple[int, float]]]:
     """Return the training loss and the held-out metrics, as pairs of a step and a value."""
     later = [each for each in sampled if each.step >= final.steps]
-    curves = {"loss": [(point.step * inner_steps, point.value / SCALE) for point in extend(final.losses, later, steps)]}
+    curves = {"loss": [(point.step, point.value / SCALE) for point in extend(final.losses, later, steps)]}
     measured = {point.step: curve.metrics_at(point) for point in curve.points}
     for name in ("loss", "accuracy", "rmse"):
         curves[f"validation_{name}"] = [(step, each[name]) for step, each in measured.items() if name in each]

@@ -44,12 +44,12 @@ class CheckpointScorer:
         return cls(model, held_out.head(count), recipe, validation or Validation())
 
     def extend(self, curve: ValidationCurve, parameters: Vector, step: int) -> ValidationCurve:
-        """Load the `parameters` after `step` all-reduce steps into the model, and add their point to a curve."""
+        """Load the `parameters` after `step` steps into the model, and add their point to a curve."""
         program = self.model.program
         self.model.load(parameters)
         checkpoint = cid_of(b"".join(checkpoint_buffers(program, parameters, step)))
         figures = self._measure(list(score_samples(self.model, self.samples)))
-        point = CurvePoint(step * program.spec.inner_steps, str(checkpoint), **figures)
+        point = CurvePoint(step, str(checkpoint), **figures)
         return ValidationCurve(curve.points, len(self.samples), self._criterion(), self.validation.baseline).with_point(
             point
         )

@@ -152,7 +152,7 @@ def scored_samples(spec: EngineSpec, *, writes_text: bool) -> int:
 
 
 def checkpoint_spacing(spec: TrainingSpec, validation_samples: int, *, stops_early: bool) -> int:
-    """Return the all-reduce steps from one checkpoint to the next. Short runs get few, unless they may stop early."""
+    """Return the steps from one checkpoint to the next. Short runs get few, unless they may stop early."""
     intervals = MAX_INTERVALS
     if validation_samples and not stops_early:
         measured = min(validation_samples, MAX_SAMPLES)

@@ -80,7 +80,7 @@ def compile_draft(
         ceiling_bytes: The memory of the smallest machine that a validator may have. It limits `options.memory`.
 
     Returns:
-        The program, with the draft's schedule in synchronous steps, and the result of the comparison.
+        The program, with the draft's schedule, and the result of the comparison.
 
     Raises:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.

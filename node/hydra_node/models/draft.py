@@ -68,7 +68,6 @@ class Draft:
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that export needs, such as a config and a tokenizer, by name.
-        max_lr: How far local steps may raise the learning rate; 0 if it must stay as scheduled.
         sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         split: Which of the sponsor's rows are held out. Its `validation` has only the rows that the job scores.
         embeddings: What a pretrained classifier computes for some of the sponsor's rows before it is trained.
@@ -86,7 +85,6 @@ class Draft:
     reads_padding: bool = False
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
-    max_lr: float = 0.0
     sample: str = ""
     split: Split | None = None
     embeddings: FrozenEmbeddings | None = None

@@ -242,8 +242,10 @@ def _exact_gradient(program: Program, samples: Samples, train: SampleSource) -> 
             remedy="check the initial weights, the loss and the scale of the data",
         )
     # A hinge loss can be zero on one batch by chance.
-    further = train.select(Sampler(program.spec.seed, len(train)), [(0, CANDIDATES)])
-    further_vectors = (model.gradient(batch).vector for batch in further.batches(program.manifest.micro_batch))
+    order = Sampler(program.spec.seed, len(train))
+    size = program.manifest.micro_batch
+    further = (train.draw(order, [(start, min(start + size, CANDIDATES))]) for start in range(0, CANDIDATES, size))
+    further_vectors = (model.gradient(batch).vector for batch in further)
     learns = any(vector.any() for vector in chain([gradient.vector], further_vectors))
     return program.unflatten(gradient.vector, "gradient/"), learns
 

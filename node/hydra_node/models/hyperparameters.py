@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec
 from hydra_node.models import phones
-from hydra_node.models.options import InvalidRequestError, TrainingOptions, check_overrides
+from hydra_node.models.options import TrainingOptions, check_overrides
 from hydra_node.models.recipe import Task
 
 TRAFFIC_TARGET = 8e9
@@ -27,8 +27,8 @@ class Defaults:
 
     `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
     applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
-    typical L2 norm of one sample's gradient, where that is known. If there is a `max_lr`, a large batch or local
-    steps raise the rate up to that.
+    typical L2 norm of one sample's gradient, where that is known. If there is a `max_lr`, a large batch raises
+    the rate up to that.
     """
 
     epochs: float
@@ -167,7 +167,7 @@ def schedule(
 
 
 def limit_batch(spec: Spec, options: TrainingOptions, max_batch: float) -> Spec:
-    """Halve a synchronous spec's batch until it is at most `max_batch`, and take more steps at a lower rate instead.
+    """Halve a spec's batch until it is at most `max_batch`, and take more steps at a lower rate instead.
 
     Every trainer keeps at least one sample, and a job whose `options` set the batch or the steps stays as it is.
     Halving makes the result insensitive to noise in the measured speed from which `max_batch` follows.
@@ -198,10 +198,10 @@ def _default_samples(defaults: Defaults, batch: int, train: int, repeats: Sequen
 
 
 def apply_overrides(spec: EngineSpec, overrides: Mapping[str, Any]) -> EngineSpec:
-    """Return a spec with some fields replaced. Those of `optimizer` and `local` are replaced one by one.
+    """Return a spec with some fields replaced. Those of `optimizer` are replaced one by one.
 
     Raises:
-        InvalidRequestError: A field is not OVERRIDABLE, or `local` changes the number of local steps.
+        InvalidRequestError: A field is not OVERRIDABLE.
         InvalidSpecError: A value is invalid.
     """
     check_overrides(overrides)
@@ -214,10 +214,7 @@ def apply_overrides(spec: EngineSpec, overrides: Mapping[str, Any]) -> EngineSpe
             fields[name] = planned | dict(value)
         else:
             fields[name] = value
-    changed = spec.make(**fields)
-    if changed.inner_steps != spec.inner_steps:
-        raise InvalidRequestError("the number of local steps cannot be set directly", remedy="pass --local-steps")
-    return changed
+    return spec.make(**fields)
 
 
 def _critical_batch(samples: float) -> int:
@@ -233,7 +230,7 @@ def _critical_batch(samples: float) -> int:
 def _seats_for_batch(batch: int, defaults: Defaults, min_trainers: int) -> int:
     """Return how many trainers a batch can feed: MIN_SEATS for a task's usual batch, and more in proportion.
 
-    A smaller share would be mostly padding, and with local steps its gradient would be mostly noise.
+    A smaller share would be mostly padding.
     """
     fed = MIN_SEATS * batch // defaults.batch
     return max(min_trainers, MIN_SEATS, min(fed, MAX_SEATS))

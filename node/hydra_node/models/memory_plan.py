@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.engine import tab_memory
-from hydra_node.compute.engine.profiler import LOCAL_VECTORS, TRAINER_VECTORS, executor_bytes, vector_bytes
+from hydra_node.compute.engine.profiler import executor_bytes, vector_bytes
 from hydra_node.compute.engine.program import Graphs
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.graph import Graph, Operator
@@ -98,19 +98,14 @@ class MemoryPlanner:
         """
         fixed_bytes = vector_bytes(parameters) + budget.batch_bytes
         available = JOB_SHARE * budget.machine_bytes - fixed_bytes
-        # Whether the job takes local steps is decided later. Leave room for them, but never at the cost of precision.
-        comfortable = available - (vector_bytes(parameters, TRAINER_VECTORS + LOCAL_VECTORS) - vector_bytes(parameters))
         least_bytes = []
         for lossless in (True, False):
             encodings = self._encodings(lossless)
             required = self._recomputed_for_tab(encodings, budget.tab_bytes)
-            fitting = list(self._fitting(encodings, required, comfortable))
+            fitting = list(self._fitting(encodings, required, available))
             if fitting:
                 return min(fitting, key=lambda plan: self._operations(plan, budget.frequencies))
-            smallest = self._smallest(encodings, required)
-            if smallest.nbytes <= available:
-                return smallest
-            least_bytes.append(fixed_bytes + smallest.nbytes)
+            least_bytes.append(fixed_bytes + self._smallest(encodings, required).nbytes)
         raise _refusal(budget, *least_bytes)
 
     def smallest(self, *, lossless: bool) -> MemoryPlan:

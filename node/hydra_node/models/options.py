@@ -16,7 +16,7 @@ from hydra_node.system.options import COMMON, Options
 
 DEFAULT_MEMORY = 8.0  # GB, as in most laptops
 DEFAULT_TRAINERS = 2
-OVERRIDABLE = ("optimizer", "local", "codec", "shares", "max_grad_norm", "clip", "min_link_speed", "seats")
+OVERRIDABLE = ("optimizer", "codec", "shares", "max_grad_norm", "clip", "min_link_speed", "seats")
 """The spec fields that have no option of their own, which a sponsor may set directly."""
 ANOTHER_MODEL = "choose another --model; docs/reference/models.md lists the architectures that work"
 """The only remedy for a sponsor who did not write the model."""

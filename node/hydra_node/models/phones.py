@@ -37,7 +37,7 @@ def describe(spec: TrainingSpec, micro_batch: int, samples_per_s: float, sample_
         samples_per_s: The speed of one core.
         sample_bytes: The size of a sample, which matters for photos.
     """
-    share = spec.global_batch / spec.inner_steps / spec.min_trainers
+    share = spec.global_batch / spec.min_trainers
     alone = share / samples_per_s
     traffic = round(2 * 4 * spec.parameters + micro_batch * sample_bytes)
     first_result = traffic / LINK_SPEED + micro_batch / samples_per_s / RELATIVE_SPEED

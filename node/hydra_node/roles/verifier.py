@@ -291,11 +291,11 @@ class JobVerification:
 
 
 def last_true_checkpoint(certified: CertifiedJob, checkpoints: list[StateFile], progress: VerifiedState) -> int | None:
-    """Return the optimizer step of the last intact checkpoint that a replay has proved true, if any. Blocking."""
+    """Return the step of the last intact checkpoint that a replay has proved true, if any. Blocking."""
     latest = certified.latest_state([file for file in checkpoints if file.step <= progress.state.step])
     if latest is None:
         return None
-    return latest.state.step * certified.spec.inner_steps
+    return latest.state.step
 
 
 def verify_job(session: Session, number: int, *, accuse: bool, threads: int | None, ray: str) -> bool:

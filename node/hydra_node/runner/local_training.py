@@ -12,7 +12,7 @@ from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState
 from hydra_node.compute.inputs import open_program, open_samples
@@ -38,8 +38,8 @@ def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
     shares = state.sampler_state.plan({_TRAINER: spec.global_batch})
     ranges = shares[_TRAINER]
     model.load(state.parameters)
-    batch = local_batch(spec, samples, Sampler(spec.seed, len(samples)), ranges)
-    computed = contribution(model, batch, state.step)
+    batch = samples.draw(Sampler(spec.seed, len(samples)), ranges)
+    computed = contribution(model, batch)
     # The all-reduce quantizes each contribution and then their sum, even if there is only one.
     codec = CODECS[spec.codec]
     sent = quantize(computed.vector, codec, rounding_key(state.step, ranges))
@@ -71,7 +71,7 @@ def train_alone(
     model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
     state = _load(file, model)
     if state.step:
-        report(Note(f"resuming after step {state.step * spec.inner_steps:,}"))
+        report(Note(f"resuming after step {state.step:,}"))
 
     first_step = last_finite_step = state.step
     started = saved_at = reported_at = time.monotonic()
@@ -102,7 +102,7 @@ def train_alone(
 
 
 def _progress(spec: TrainingSpec, done: int, loss: float, step_seconds: float) -> Progress:
-    text = f"step {done * spec.inner_steps:,} of {spec.steps * spec.inner_steps:,}: loss {loss:.4f}"
+    text = f"step {done:,} of {spec.steps:,}: loss {loss:.4f}"
     if 1 < done < spec.steps:  # the first step also loads the kernels
         text += f", about {timedelta(seconds=round((spec.steps - done) * step_seconds))} left"
     return Progress(text, done, loss if math.isfinite(loss) else None)

@@ -17,7 +17,7 @@ from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, length
 from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
 from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector, norm
@@ -126,8 +126,8 @@ def _recompute(model: Model, samples: SampleSource, state: TrainState, record: S
     ranges = record.ranges[peer]
     model.load(state.parameters)
     try:
-        batch = local_batch(spec, samples, Sampler(spec.seed, len(samples)), ranges)
-        computed = contribution(model, batch, record.step)
+        batch = samples.draw(Sampler(spec.seed, len(samples)), ranges)
+        computed = contribution(model, batch)
     except (InvalidPositionError, InvalidSamplesError, *INVALID_DATA) as error:
         raise InvalidStepError(f"the samples of step {record.step} cannot be read: {error}") from error
     return computed._replace(vector=quantize(computed.vector, CODECS[spec.codec], rounding_key(record.step, ranges)))

@@ -234,7 +234,7 @@ class SavedProgress:
 def _check(step: SignedStep, spec: TrainingSpec, swarm: bytes, wallets: Mapping[str, str]) -> None:
     check_signed(step, {swarm}, wallets, spec.parameters)
     # Nobody signs the weights of the sum, so a replay takes them as given.
-    if not step.record.is_clipped_correctly(spec.clip, spec.max_result_norm):
+    if not step.record.is_clipped_correctly(spec.clip, spec.max_grad_norm):
         raise InvalidStepError(f"step {step.record.step} weighs its contributions wrongly")
 
 

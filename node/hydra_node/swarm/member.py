@@ -34,7 +34,7 @@ from hydra_node.system import allocator
 class Accumulator:
     """Collects the gradients of `positions`, which are among the member's `total` samples, and takes any local steps.
 
-    The inner optimizer starts each all-reduce from the replicated state, as it does in paid jobs.
+    The inner optimizer starts each all-reduce from the replicated state.
 
     Attributes:
         micro_batches: The positions that remain, in the order and the groups in which they must be added.

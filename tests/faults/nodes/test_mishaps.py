@@ -102,9 +102,9 @@ def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
         validate(group.validator).wait_for("staked")
         train(group.ann)
         train(group.bob)
-        options = "--model mlp --steps 20000 --batch 32 --reward 2000 --min-stake 10 --yes"
+        options = "--model mlp --steps 2000 --batch 320 --reward 2000 --min-stake 10 --yes"
         data = save(folder / "digits.npz", 0, 400)
-        job = with_keys(folder, options.split(), local_steps=10, early_stopping=False)
+        job = with_keys(folder, options.split(), early_stopping=False)
         group.sponsor.start("job", "create", "--data", data, "--duration", 72 * 3600, *job)
         group.sponsor.wait_for("replicated")
         group.goes_on()

@@ -341,24 +341,21 @@ BAD_JOBS: dict[str, tuple[dict[str, object], str]] = {
 def test_the_confirmation_counts_steps_as_the_sponsor_did(home: Path, hydra: Command, tmp_path: Path) -> None:
     data = stored_digits(home / "nodes" / "me", scale=16)
     job = ("job", "create", "--model=mlp", "--data", data, "--steps=100", "--reward=50")
-    asked = hydra(*with_keys(tmp_path, job, local_steps=5))
+    asked = hydra(*job)
     assert "for 100 steps?" in asked.stdout + asked.stderr
 
 
 @pytest.mark.slow
-def test_the_plan_shows_the_time_with_and_without_local_steps(home: Path, hydra: Command, tmp_path: Path) -> None:
+def test_the_plan_shows_the_codec_and_who_may_train(home: Path, hydra: Command, tmp_path: Path) -> None:
     data = stored_digits(home / "nodes" / "me", scale=16)
     flags = ("job", "create", "--model=mlp", "--data", data, "--steps=400", "--reward=50", "--dry-run", "--details")
     job = with_keys(tmp_path, flags, links="home")
     for_anyone = " ".join(hydra(*job).stdout.split())
-    assert "exchange: synchronous, int8" in for_anyone
-    assert "trainers with 20 local steps: pass `local-steps=20` if you accept" in for_anyone
+    assert "exchange: int8" in for_anyone
     assert "too few to bound" in for_anyone
 
     friend = "0x" + "1" * 40
     closed = " ".join(hydra(*with_keys(tmp_path, job, trainer=["me", friend])).stdout.split())
-    assert "exchange: every 20 steps" in closed
-    assert "trainers with synchronous steps: pass `local-steps=1`" in closed
     assert "you name the trainers" in closed and friend in closed
     assert f"{friend} has no ether" in closed and closed.count("has no ether") == 1
 

@@ -16,7 +16,6 @@ from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.inputs import open_samples
-from hydra_node.compute.spec import LocalSteps
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.gateway.pay import tracing
@@ -46,8 +45,7 @@ def program(ipfs: IpfsClient) -> Program:
     columns = [Column("X", "array", shape=(6,), dtype="float32"), Column("y", "category", "label", names=("a", "b"))]
     features = np.random.default_rng(0).random((200, 6), np.float32)
     dataset = sharded.write(ipfs, columns, ({"X": x, "y": int(x[0] > 0.5)} for x in features), license_name="MIT")
-    local = LocalSteps(steps=4)
-    made = mlp_program((6,), (512, 512), 2, dropout=0.1, dataset=str(dataset), global_batch=4000, local=local)
+    made = mlp_program((6,), (512, 512), 2, dropout=0.1, dataset=str(dataset), global_batch=1000)
     return publish(ipfs, made)
 
 
@@ -66,14 +64,14 @@ def test_the_bits_are_the_same_even_after_a_kill(
     ipfs: IpfsClient, program: Program, sandbox: JobSandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     train, _ = open_samples(ipfs, program).split(program.spec)
-    expected = result_digest(contribution(FlatModel.of(program), train.draw_first(program.spec, 90), 0))
+    expected = result_digest(contribution(FlatModel.of(program), train.draw_first(program.spec, 90)))
     for parser in ("compute.exact.graph.Graph.from_bytes", "compute.engine.serialization.load"):
         monkeypatch.setattr(f"hydra_node.{parser}", None)  # only the child may use them
     monkeypatch.setattr(sharded.DatasetReader, "take", None)
 
     model, samples = sandbox.open(ipfs, program.spec, WorkerOptions())
     for _ in range(2):
-        assert result_digest(contribution(model, samples.draw_first(program.spec, 90), 0)) == expected
+        assert result_digest(contribution(model, samples.draw_first(program.spec, 90))) == expected
         child_of(sandbox).kill()
 
 

@@ -12,7 +12,6 @@ import pytest
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.compute.spec import LocalSteps
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -38,7 +37,7 @@ def ipfs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IpfsClient]:
 
 @pytest.fixture
 def train(ipfs: IpfsClient, tmp_path: Path) -> Train:
-    return partial(ScriptedJob.train, ipfs, published_program(ipfs, local=LocalSteps(steps=2)), tmp_path)
+    return partial(ScriptedJob.train, ipfs, published_program(ipfs), tmp_path)
 
 
 def backward_workers(replay: StretchReplay, fault: Fault = lambda _, reached: reached) -> list[StartWorker]:

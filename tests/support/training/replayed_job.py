@@ -10,7 +10,7 @@ from blake3 import blake3
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.engine.state import TrainState
@@ -47,10 +47,9 @@ def updates_digest() -> str:
 
 
 def job_digest(program: Program, device: str = "cpu", threads: int = 1) -> str:
-    """Train a digits program as two trainers would, with AdamW, local steps, clipping and 4-bit vectors."""
+    """Train a digits program as two trainers would, with AdamW, clipping and 4-bit vectors."""
     settings = {
         "optimizer": {"name": "adamw", "lr": 1e-2} | SCHEDULE,
-        "local": {"steps": 2},
         "codec": "int4",
         "max_grad_norm": 0.1,
         "steps": 5,
@@ -69,7 +68,7 @@ def job_digest(program: Program, device: str = "cpu", threads: int = 1) -> str:
         for share in SHARES:
             ranges = [(position, position + share)]
             position += share
-            computed = contribution(model, local_batch(spec, samples, sampler, ranges), step)
+            computed = contribution(model, samples.draw(sampler, ranges))
             assert computed.vector.any()
             vectors.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
         mean = weighted_mean(vectors, SHARES, [1.0] * len(SHARES))

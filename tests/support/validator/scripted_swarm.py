@@ -24,7 +24,7 @@ from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
@@ -226,10 +226,10 @@ class Swarm:
 
     def _claim(self, peer: str, ranges: Ranges) -> Claim:
         job, step = self.program.spec, self.state.step
-        batch = local_batch(job, self.data, Sampler(job.seed, len(self.data)), ranges)
+        batch = self.data.draw(Sampler(job.seed, len(self.data)), ranges)
         self.model.load(self.state.parameters)
-        compute = self.cheats[peer].contribution if peer in self.cheats else contribution
-        computed = compute(self.model, batch, step)
+        cheat = self.cheats.get(peer)
+        computed = cheat.contribution(self.model, batch, step) if cheat else contribution(self.model, batch)
         vector = quantize(computed.vector, CODECS[job.codec], rounding_key(step, ranges))
         return Claim(vector, len(batch), attachment(computed, self.swarm, step, peer))
 
@@ -245,7 +245,7 @@ class Swarm:
             contributors=tuple(claims),
             samples=counts,
             norms=norms,
-            clip_factors=vectors.clip_factors(norms, counts, self.program.spec.clip, self.program.spec.max_result_norm),
+            clip_factors=vectors.clip_factors(norms, counts, self.program.spec.clip, self.program.spec.max_grad_norm),
             contribution_digests=tuple(vectors.vector_digest(claim.vector) for claim in claims.values()),
             contribution_signatures=tuple(self._sign(peer, ranges[peer], claim) for peer, claim in claims.items()),
             attachments=tuple(claim.attachment for claim in claims.values()),

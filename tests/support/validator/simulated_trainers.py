@@ -134,7 +134,7 @@ class VirtualSwarm:
                     1,
                     SWARM,
                     SharedKeys(key),
-                    CollectiveOptions(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec),
+                    CollectiveOptions(clip_slack=spec.clip, max_norm=spec.max_grad_norm, codec=spec.codec),
                     until=spec.steps,
                     policy=self.roster,
                     constraints=workload.constraints,

@@ -10,7 +10,7 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
 
 WORKERS, BATCH = 8, 512
-SHORT_JOBS = [Batch(48 * 20, 8, 20), Batch(32 * 50, 4, 50), Batch(36 * 30, 1, 30), Batch(32 * 50, 8, 50)]
+SHORT_JOBS = [Batch(48 * 20, 8), Batch(32 * 50, 4), Batch(36 * 30), Batch(32 * 50, 8)]
 
 
 def short_job(batch: Batch, policy: str = "rl", newcomer: float = 0.0) -> tuple[IntArray, FloatArray]:
@@ -24,7 +24,7 @@ def short_job(batch: Batch, policy: str = "rl", newcomer: float = 0.0) -> tuple[
         sizes[step, : len(members)] = list(planner.plan(batch, members, reports).values())
         padded = batch.padded(sizes[step])
         compute = per_sample * padded * rng.lognormal(0, 0.04, 7)
-        overhead = 0.5 + 4 * per_sample * np.minimum(sizes[step], batch.inner_steps)
+        overhead = 0.5 + 4 * per_sample * (sizes[step] > 0)
         reports = {
             name: Telemetry(padded[at], compute[at], waited[at], overhead[at], 1.0) for at, name in enumerate(members)
         }

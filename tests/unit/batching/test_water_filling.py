@@ -63,8 +63,6 @@ def test_a_machine_at_a_third_of_the_speed_takes_a_third_of_the_samples() -> Non
         (Batch(32, 8), [1.0, 1.15], [16, 16]),
         (Batch(32, 8), [2.6, 1.0], [8, 24]),
         (Batch(24, 8), [1.0, 1.0], [12, 12]),
-        (Batch(320, 8, 20), [1.0, 1.4], [160, 160]),
-        (Batch(320, 8, 20), [1.0, 1.0, 4.0], [159, 159, 2]),
     ],
 )
 def test_nobody_starts_a_micro_batch_that_delays_the_step(
@@ -74,8 +72,6 @@ def test_nobody_starts_a_micro_batch_that_delays_the_step(
     assert water_fill(batch, none, np.array(per_sample), least=none, most=none + batch.total).tolist() == expected
 
 
-@given(st.integers(0, 300), st.integers(1, 16), st.integers(1, 20))
-def test_each_local_step_pads_its_last_micro_batch(size: int, micro_batch: int, inner_steps: int) -> None:
-    steps = np.array_split(np.arange(size), inner_steps)
-    padded = sum(len(step) + -len(step) % micro_batch for step in steps)
-    assert Batch(size, micro_batch, inner_steps).padded(np.array(size)) == padded
+@given(st.integers(0, 300), st.integers(1, 16))
+def test_the_last_micro_batch_is_padded(size: int, micro_batch: int) -> None:
+    assert Batch(size, micro_batch).padded(np.array(size)) == size + -size % micro_batch

@@ -22,7 +22,6 @@ campaign: Any = partial(CampaignRequest, reference="a.csv", reward=1)
     [
         (lambda _: campaign(max_items=0), "`max_items` is 0; expected at least 12"),
         (lambda _: campaign(window=0), "`window` is 0"),
-        (lambda _: job(local_steps=0), "`local_steps` is 0"),
         (lambda _: job(payment=PaymentOptions(duration=0)), "`duration` is 0"),
         (lambda _: campaign(commit_seconds="60"), "`commit_seconds` is of type str; expected int"),
         (lambda _: campaign(reference=None), "expected str or Path"),

@@ -148,7 +148,7 @@ async def test_a_running_trainer_follows_its_owner(
 
 
 def test_a_killed_trainer_is_shown_as_stopped_and_keeps_its_jobs(tmp_path: Path, volunteer: Volunteer) -> None:
-    activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 1, 10**30, job=4)))
+    activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 10**30, job=4)))
     assert volunteer.status().trainers[0].state is TrainerState.STOPPED
     assert Activity.starting(tmp_path, "me", tmp_path).jobs[4].rate_wei == 10**30
 
@@ -180,7 +180,7 @@ def test_a_missing_keyring_has_a_remedy() -> None:
 
 @pytest.mark.parametrize("is_banned", [False, True])
 def test_a_ban_while_the_computer_was_off_pauses_once(tmp_path: Path, volunteer: Volunteer, is_banned: bool) -> None:
-    activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 1, 1, job=3)))
+    activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 1, job=3)))
     service = Service(
         tmp_path,
         Enrollment(

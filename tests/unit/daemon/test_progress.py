@@ -14,16 +14,9 @@ def step(number):
 
 def test_progress_shows_work_and_pay_but_not_every_step(capsys):
     lines = ProgressLines(show, HYDRA_TOKEN)
-    lines.report(Joined("joined job 2", steps=300, local_steps=1, rate_wei=10**16))
+    lines.report(Joined("joined job 2", steps=300, rate_wei=10**16))
     for number in range(9, 14):
         lines.report(step(number))
     joined, progress = capsys.readouterr().out.splitlines()
     assert joined == "joined job 2"
     assert progress.startswith("step 10 of 300, loss 0.2500, local batch 40 of 120") and progress.endswith("4 HYDRA")
-
-
-def test_progress_counts_local_steps(capsys):
-    lines = ProgressLines(show, HYDRA_TOKEN)
-    lines.report(Joined("", steps=4, local_steps=25, rate_wei=1))
-    lines.report(step(1))
-    assert capsys.readouterr().out.startswith("step 50 of 100,")

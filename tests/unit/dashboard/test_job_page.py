@@ -62,7 +62,7 @@ def test_time_left_follows_from_the_certificates(now: int, end_at: int | None, s
     assert progress == {"steps": 1000, "certified": 200, "end_at": end_at, "stalled_at": stalled_at}
 
 
-def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
+def test_a_titled_job_without_accuracy() -> None:
     spec = TrainingSpec.make(
         dataset="d",
         program="p",
@@ -73,10 +73,9 @@ def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
         global_batch=10,
         steps=8,
         seed=0,
-        local={"steps": 5},
         audit_rate=1,
     )
-    points = (CurvePoint(0, "a", 0.75, rmse=9), CurvePoint(10, "b", 0.25, rmse=5), CurvePoint(20, "c", None))
+    points = (CurvePoint(0, "a", 0.75, rmse=9), CurvePoint(2, "b", 0.25, rmse=5), CurvePoint(4, "c", None))
     free = Baseline(method="boosting", metric=Metric.RMSE, score=Estimate(7, 6, 8, 500), held_out=Estimate(6, 4, 8, 50))
     curve = ValidationCurve(points, 50, baseline=free)
     segment = [StepMetrics(3, 500_000)]
@@ -88,15 +87,15 @@ def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
     )
     for page in (pages.job_page(seen, 1), pages.overview(seen)["jobs"][0]):
         assert page["title"] == "House prices"
-        assert (page["progress"]["certified"], page["progress"]["steps"]) == (20, 40)
+        assert (page["progress"]["certified"], page["progress"]["steps"]) == (4, 8)
         assert page["curves"] == {
-            "loss": [(20, 0.5)],
-            "validation_loss": [(0, 0.75), (10, 0.25)],
+            "loss": [(4, 0.5)],
+            "validation_loss": [(0, 0.75), (2, 0.25)],
             "validation_accuracy": [],
-            "validation_rmse": [(0, 9), (10, 5)],
+            "validation_rmse": [(0, 9), (2, 5)],
         }
         best = page["validation"]
-        assert (best["metric"], best["value"], best["step"], best["baseline"]["value"]) == ("rmse", 5, 10, 6)
+        assert (best["metric"], best["value"], best["step"], best["baseline"]["value"]) == ("rmse", 5, 2, 6)
         assert page["spent_wei"] == str(4 * 10 + 7)
 
 

@@ -173,23 +173,22 @@ def test_a_liar_that_is_caught_is_barred_at_once_and_none_of_its_results_stays_i
     assert all(scene.train(3)) and scene.earned(honest)
 
 
-@pytest.mark.parametrize("spec", [{}, {"local": {"steps": 3}}], ids=["synchronous", "local steps"])
-def test_tracing_names_the_liar_and_nobody_else(ledger: PayoutBook, spec: dict[str, Any]) -> None:
-    scene = Scene.of(ledger, spec, check_rate=0.0)
+def test_tracing_names_the_liar_and_nobody_else(ledger: PayoutBook) -> None:
+    scene = Scene.of(ledger, check_rate=0.0)
     gateway = scene.gateway
     liar, *_ = (scene.invited(number, Device(1.0, 0.1, 0.1)) for number in range(3))
-    honest = FlatModel.of(program(**spec))
-    expected = result_digest(contribution(honest, DATA, 0))
-    assert result_digest(contribution(gateway, DATA, 0)) == expected
+    honest = FlatModel.of(program())
+    expected = result_digest(contribution(honest, DATA))
+    assert result_digest(contribution(gateway, DATA)) == expected
     assert len({each.signer for each in ledger.unchecked(JOB, 0)}) == 3
-    assert not find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0))
+    assert not find_liars(honest, DATA, ledger.unchecked(JOB, 0))
 
     liar.behavior = double  # in another attempt at the same step
-    assert result_digest(contribution(gateway, DATA, 0)) != expected
-    assert find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0)) == {liar.visitor.signer}
+    assert result_digest(contribution(gateway, DATA)) != expected
+    assert find_liars(honest, DATA, ledger.unchecked(JOB, 0)) == {liar.visitor.signer}
 
     honest.parameters += 1
-    assert not find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0)), "a forged state frames somebody"
+    assert not find_liars(honest, DATA, ledger.unchecked(JOB, 0)), "a forged state frames somebody"
 
 
 def test_no_result_is_used_that_the_ledger_could_not_record(ledger: PayoutBook) -> None:

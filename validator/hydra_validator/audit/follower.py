@@ -129,7 +129,7 @@ class Follower:
     def _check_terms(self, record: StepRecord, sampler: SamplerState) -> None:
         """Refuse steps that would use up the job without training it, even if every signer is truthful."""
         spec = self._spec
-        if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip, spec.max_result_norm):
+        if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip, spec.max_grad_norm):
             raise InvalidStepError(f"step {record.step} has another codec or other clip factors than the job")
         if len(record.contributors) > spec.seats:
             raise InvalidStepError(f"step {record.step} has more contributors than the job has seats")

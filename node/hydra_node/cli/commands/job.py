@@ -72,10 +72,6 @@ def _print_job(output: Output, status: JobStatus, currency: Currency) -> None:
     if output.as_json:
         output.event("job", **fields, pay=status.pay)
         return
-    if spec:  # people count optimizer steps, whereas the chain counts one step per all-reduce
-        fields["steps"] = status.steps * spec.inner_steps
-        fields["certified_steps"] = status.certified_steps * spec.inner_steps
-        fields["global_batch"] = spec.global_batch // spec.inner_steps
     output.details("job", fields, currency)
     for each in status.pay:
         output.note(f"{each['account']}: {each['explanation']}")
@@ -87,7 +83,6 @@ def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
         "dataset": spec.provenance.dataset or spec.dataset,
         "model": describe_model(spec),
         "optimizer": spec.optimizer.name,
-        "local_steps": spec.inner_steps,
         **{name: getattr(spec, name) for name in ("global_batch", "min_trainers", "audit_rate", "codec")},
     }
 

@@ -46,18 +46,12 @@ class SampleSource(ABC):
         """Return all samples as one batch."""
         return self.take(np.arange(len(self)))
 
-    def select(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> SampleSource:
-        """Return a view of the samples at the given sampler positions, with their RNG keys."""
+    def draw(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> Samples:
+        """Return the samples at the given sampler positions, with their RNG keys."""
         parts = [(sampler.indices(start, stop), sampler.keys(start, stop)) for start, stop in ranges]
         indices = np.concatenate([np.zeros(0, np.int64), *(part[0] for part in parts)])
         keys = np.concatenate([np.zeros(0, np.uint64), *(part[1] for part in parts)])
-        if not len(indices):
-            return replace(self.take(indices), keys=keys)
-        return LazySamples(len(indices), lambda chosen: replace(self.take(indices[chosen]), keys=keys[chosen]))
-
-    def draw(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> Samples:
-        """Like `select`, but read the samples at once."""
-        return self.select(sampler, ranges).read_all()
+        return replace(self.take(indices), keys=keys)
 
     def draw_first(self, spec: EngineSpec, count: int) -> Samples:
         """Return the first `count` samples that the job trains on."""

@@ -26,7 +26,7 @@ def compile_kernels() -> list[Any]:
     factors = loops.AdamWFactors(*(zero for _ in loops.AdamWFactors._fields))
     with turn_to_compile(loops.sum_of_squares):
         for gradient in (vector, received):
-            loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero, nesterov=False))
+            loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero))
             loops.adamw(vector, gradient, vector, vector, factors)
         for gradient in (vector, received):  # last, because its cache tells other processes that all are compiled
             loops.sum_of_squares(gradient)

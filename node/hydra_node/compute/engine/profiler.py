@@ -1,7 +1,6 @@
 """What a job costs on this machine. Memory is counted before anything is allocated; throughput is measured."""
 
 import math
-import sys
 import time
 import timeit
 from collections.abc import Callable, Mapping, Sequence
@@ -20,7 +19,6 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.backends import memory_bytes
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.compute.exact.weights import Encoding
-from hydra_node.compute.optim.optimizers import build_inner
 from hydra_node.compute.spec import EngineSpec, total_parameter_count
 from hydra_node.errors import HydraError
 
@@ -34,7 +32,6 @@ COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly pro
 # journal entry 2, and 2 for temporaries that the allocator retains
 VECTORS = 12
 TRAINER_VECTORS = VECTORS + 2  # its weights and gradient are on both sides of its sandbox
-LOCAL_VECTORS = 4  # extra vectors for local steps: the initial weights, their change and the inner optimizer's state
 NODE_BYTES = 1000  # memory per node of a parsed graph, including its plan
 TRAINER_RUNTIME_BYTES = 450_000_000  # resident in a trainer and its sandbox together, with all their libraries
 
@@ -45,8 +42,6 @@ class InsufficientMemoryError(HydraError):
 
 def state_bytes(spec: EngineSpec, vectors: int = VECTORS) -> int:
     """Return the memory of the weights, a gradient and `vectors` more copies; by default, those of a trainer."""
-    if spec.local:
-        vectors += LOCAL_VECTORS
     return spec.frozen_bytes + vector_bytes(spec.parameters, vectors)
 
 
@@ -72,7 +67,7 @@ def working_bytes(program: Program) -> int:
     # Reading copies the tensors out of their file.
     loading = 2 * program.largest_shard_bytes()
     # One trainer may be assigned a whole batch.
-    batch = math.ceil(spec.global_batch / spec.inner_steps) + program.manifest.micro_batch
+    batch = spec.global_batch + program.manifest.micro_batch
     training = batch_bytes(batch, program.manifest.sample_bytes)
 
     graphs = [graph for pair in program.graphs.values() for graph in pair]
@@ -123,12 +118,6 @@ def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> floa
         cpu_limit: The fraction of the time that the model will be allowed to compute.
     """
     spec = model.program.spec
-    largest = spec.global_batch
-    overhead = 0.0
-    if spec.local:
-        largest = _typical_inner_batch(spec)
-        overhead = _inner_step_seconds(model) / cpu_limit / largest
-
     model.gradient(samples.draw_first(spec, 1))  # the first call loads the kernels
     order = Sampler(spec.seed, len(samples))
     random = np.random.default_rng()
@@ -138,7 +127,7 @@ def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> floa
         positions = random.integers(spec.steps * spec.global_batch, size=count).tolist()
         return samples.draw(order, [(position, position + 1) for position in positions])
 
-    count = min(model.program.manifest.granularity, largest)
+    count = min(model.program.manifest.granularity, spec.global_batch)
     while True:
         batch = draw(count)
         started = time.perf_counter()
@@ -146,18 +135,19 @@ def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> floa
         model.gradient(batch)
         throttled = (model.cpu_seconds() - cpu_started) / cpu_limit
         busy = max(time.perf_counter() - started, throttled)
-        if busy >= MEASURE_SECONDS / 2 or count >= largest:
+        if busy >= MEASURE_SECONDS / 2 or count >= spec.global_batch:
             busy *= max(1.0, _hidden_work(model.program, batch) / COST_TOLERANCE)
             if len(model.program.manifest.buckets) > 1:
                 # The few samples that were timed may be unusually long or short, or mostly padding.
                 busy *= _typical_cost(model.program, draw) / _cost_per_sample(model.program, batch)
-            return 1 / max(busy / count + overhead, 1e-9)
-        count = min(2 * count, largest)
+            return 1 / max(busy / count, 1e-9)
+        count = min(2 * count, spec.global_batch)
 
 
 def _typical_cost(program: ProgramLayout, draw: Callable[[int], Samples]) -> float:
     """Return the mean stated cost of a sample in a trainer's local batches, given a source of random samples."""
-    size = min(_typical_inner_batch(program.spec), MAX_TYPICAL_BATCH)
+    trainers = max(program.spec.min_trainers, TYPICAL_TRAINERS)
+    size = min(math.ceil(program.spec.global_batch / trainers), MAX_TYPICAL_BATCH)
     costs = [_cost_per_sample(program, draw(size)) for _ in range(math.ceil(TYPICAL_SAMPLES / size))]
     return sum(costs) / len(costs)
 
@@ -192,12 +182,11 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
         lengths: The lengths of all samples that the job trains on; zeros without sequences.
     """
     spec, buckets = program.spec, program.manifest.buckets
-    size = math.ceil(spec.global_batch / spec.inner_steps)
     # In the sponsor's order, long samples could share micro-batches that they will not share in training.
     shuffled = np.random.default_rng().permutation(lengths)
     cost = 0
-    for start in range(0, len(shuffled), size):
-        batch = np.sort(shuffled[start : start + size])
+    for start in range(0, len(shuffled), spec.global_batch):
+        batch = np.sort(shuffled[start : start + spec.global_batch])
         cost += sum(bucket.cost for bucket, _ in cut(buckets, batch))
     return _highest_rate(program) * cost / len(lengths)
 
@@ -212,7 +201,7 @@ def worst_step_operations(program: ProgramLayout) -> float:
     buckets = program.manifest.buckets
     longest = buckets[-1]
     # The longest bucket holds any sample, and each batch may leave its last micro-batch almost empty.
-    batches = min(spec.global_batch, spec.min_trainers * spec.inner_steps)
+    batches = min(spec.global_batch, spec.min_trainers)
     micro_batches = batches + (spec.global_batch - batches) // longest.rows
     # `cut` selects other buckets only if their stated cost is lower.
     return _highest_rate(program) * longest.cost * micro_batches
@@ -227,30 +216,3 @@ def worst_step_seconds(model: Model, samples: SampleSource) -> float:
     while len(times) < _TIMED_RUNS and sum(times) < MEASURE_SECONDS / 2:
         times.append(timeit.timeit(partial(model.gradient, sample), number=1))
     return min(times) * worst_step_operations(program) / program.gradient_operations(bucket.length)
-
-
-def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:
-    """Return whether a local step with one sample takes more than half as long as one with a typical batch."""
-    spec = model.program.spec
-    counts = (1, min(len(samples), _typical_inner_batch(spec)))
-    works = [partial(model.gradient, samples.draw_first(spec, count)) for count in counts]
-    clock = time.perf_counter if sys.platform == "win32" else time.thread_time  # which there ticks only every 16 ms
-    times: list[list[float]] = []
-    # Alternating exposes both sizes to the same load, and short steps need many repetitions to outlast the warmup.
-    while len(times) < 2 or (len(times) < 20 and np.sum(times) < MEASURE_SECONDS):
-        times.append([timeit.timeit(work, timer=clock, number=1) for work in works])
-    single, typical = _inner_step_seconds(model) + np.min(times, axis=0)
-    return bool(2 * single > typical)
-
-
-def _typical_inner_batch(spec: EngineSpec) -> int:
-    """Return the samples of one local step to plan for. Small batches are the least efficient."""
-    trainers = max(spec.min_trainers, TYPICAL_TRAINERS)
-    return math.ceil(spec.global_batch / (trainers * spec.inner_steps))
-
-
-def _inner_step_seconds(model: Model) -> float:
-    """Return the time of a local step apart from its gradient. With small batches, it can dominate."""
-    optimizer = build_inner(model.program.spec, model.threads)
-    update = partial(optimizer.update, 0, model.vector(), model.parameters)  # any gradient takes as long
-    return min(timeit.repeat(update, number=1, repeat=2))  # the first call faults in the optimizer's memory

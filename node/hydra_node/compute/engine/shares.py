@@ -24,9 +24,9 @@ class SamplerPlanValidator(StepConstraints):
 class Planner:
     """Assigns local batches using the named policy. The other arguments are those of `Batch`."""
 
-    def __init__(self, shares: str, global_batch: int, micro_batch: int = 1, inner_steps: int = 1) -> None:
+    def __init__(self, shares: str, global_batch: int, micro_batch: int = 1) -> None:
         self._shares = BatchPlanner(shares)
-        self._batch = Batch(global_batch, micro_batch, inner_steps)
+        self._batch = Batch(global_batch, micro_batch)
 
     def plan(
         self, sampler_state: SamplerState, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]

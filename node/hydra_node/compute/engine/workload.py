@@ -22,7 +22,7 @@ from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, length
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.contribution import contribution, inner_batches, local_batch
+from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.shares import Planner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
@@ -31,7 +31,6 @@ from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.spec import vector_format
 from hydra_node.errors import HydraError
 
-MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
 # Windows counts CPU time in ticks of 16 ms. Most short measurements are then zero, and only their mean is right.
 _MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
 
@@ -126,7 +125,7 @@ class TrainingWorkload:
         self._closed = threading.Event()
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
-        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity, spec.inner_steps)
+        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity)
         self._model = model
         self.training = TrainState.start(spec, self._model)
         self.swarm = b""
@@ -178,20 +177,20 @@ class TrainingWorkload:
             self._timing = timing
 
         self._contributed_at = time.perf_counter()
-        telemetry = self._telemetry(count, self._contributed_at - started, timing)
+        telemetry = self._telemetry(count, self._contributed_at - started)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
-    def gradient(self, model: Model, samples: SampleSource, step: int) -> Gradient:
+    def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
         """Compute the contribution of a local batch in the worker thread. `model` holds the parameters before `step`.
 
         A subclass may compute it elsewhere, but validators slash any result that differs in one bit.
         """
         remote = self._options.remote
         if remote is None:
-            return contribution(model, samples, step)
-        return contribution(model, samples, step, partial(remote, step, model))
+            return contribution(model, samples)
+        return contribution(model, samples, partial(remote, step, model))
 
-    def _telemetry(self, count: int, spent: float, timing: ComputeTiming) -> Telemetry:
+    def _telemetry(self, count: int, spent: float) -> Telemetry:
         """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
 
         A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart, and the
@@ -199,14 +198,9 @@ class TrainingWorkload:
         """
         if not count:
             return Telemetry(0, 0.0, self._wait_seconds, self._apply_seconds + spent)
-        batches = inner_batches(self.spec, count)
         granularity = self._model.program.manifest.granularity
-        padded = sum(math.ceil(len(batch) / granularity) * granularity for batch in batches)
-        fixed = self._overhead_seconds * len(batches)
-        if self.spec.local and timing.cpu:
-            overhead = min(fixed * spent / timing.cpu, MAX_LOCAL_OVERHEAD * spent)
-        else:
-            overhead = min(fixed / self._options.cpu_limit, spent / 2)
+        padded = math.ceil(count / granularity) * granularity
+        overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2)
         return Telemetry(padded, spent - overhead, self._wait_seconds, self._apply_seconds + overhead)
 
     async def apply(self, committed: CommittedStep) -> bytes:
@@ -270,7 +264,7 @@ class TrainingWorkload:
             # CPU time, because load during this one measurement would otherwise cost the trainer samples in every step.
             started = self._model.cpu_seconds()
             self._model.load(self.training.parameters)
-            computed = contribution(self._model, samples, 0, lambda _: self._model.gradient(no_samples))
+            computed = contribution(self._model, no_samples)
             quantize(computed.vector, self._format.codec, 0)
             times.append(self._model.cpu_seconds() - started)
         self._overhead_seconds = statistics.mean(times) if _MIN_MEASURED_SECONDS else min(times)
@@ -282,7 +276,7 @@ class TrainingWorkload:
         cpu_started = model.cpu_seconds()
         pause = partial(self._pause, Throttle.start(self._options.cpu_limit, model.cpu_seconds))
 
-        samples = local_batch(self.spec, self._samples, self._sampler, ranges)
+        samples = self._samples.draw(self._sampler, ranges)
         model.load(self.training.parameters)
         # Closing must wait neither for a long gradient nor for other devices. Applying a step is never cut short.
         previous = cancellation_check.set(pause)

@@ -30,7 +30,6 @@ class SgdFactors(NamedTuple):
     lr: np.float32
     momentum: np.float32
     weight_decay: np.float32
-    nesterov: bool
 
 
 class AdamWFactors(NamedTuple):
@@ -55,10 +54,7 @@ def sgd(parameters: Vector, gradient: Vector, velocity: Vector, factors: SgdFact
             direction = direction + parameters[index] * factors.weight_decay
         new_velocity = velocity[index] * factors.momentum + direction
         velocity[index] = new_velocity
-        if factors.nesterov:
-            parameters[index] -= (direction + new_velocity * factors.momentum) * factors.lr
-        else:
-            parameters[index] -= new_velocity * factors.lr
+        parameters[index] -= new_velocity * factors.lr
 
 
 @_compile

@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from hydra_node.compute.optim import loops
-from hydra_node.compute.spec import AdamWSpec, EngineSpec, LocalSteps, OptimizerSpec, SgdSpec
+from hydra_node.compute.spec import AdamWSpec, EngineSpec, OptimizerSpec, SgdSpec
 
 Vector = npt.NDArray[np.float32]
 
@@ -22,25 +22,22 @@ class Optimizer:
     """Updates a flat parameter vector in place, starting from a state of zeros.
 
     Attributes:
-        settings: The algorithm, its learning rate and its schedule. `LocalSteps` selects DiLoCo's outer optimizer,
-            which is SGD with Nesterov momentum.
+        settings: The algorithm, its learning rate and its schedule.
         size: The length of the parameter vector.
         steps: The length of the learning rate schedule, in steps.
         max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
         threads: The CPU threads to use.
-        first_step: The step of the first update, from which AdamW's bias correction counts.
         slots: The optimizer's state, in vectors of `size` elements.
     """
 
-    settings: OptimizerSpec | LocalSteps
+    settings: OptimizerSpec
     size: int
     steps: int
     max_grad_norm: float = 0.0
     threads: int = 1
-    first_step: int = 0
 
     def __post_init__(self) -> None:
-        names = ["velocity"] if isinstance(self.settings, SgdSpec | LocalSteps) else ["mean", "square"]
+        names = ["velocity"] if isinstance(self.settings, SgdSpec) else ["mean", "square"]
         self.slots: dict[str, Vector] = {name: np.zeros(self.size, np.float32) for name in names}
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
@@ -49,11 +46,8 @@ class Optimizer:
             gradient = _clip(gradient, self.max_grad_norm)
         settings = self.settings
         match settings:
-            case LocalSteps():
-                self._sgd(parameters, gradient, settings.lr, settings.momentum, decay=0.0, nesterov=True)
             case SgdSpec():
-                lr = self._scheduled_lr(settings, step)
-                self._sgd(parameters, gradient, lr, settings.momentum, decay=settings.weight_decay, nesterov=False)
+                self._sgd(settings, step, parameters, gradient)
             case AdamWSpec():
                 self._adamw(settings, step, parameters, gradient)
 
@@ -63,17 +57,16 @@ class Optimizer:
             lr *= max(0, self.steps - step) / self.steps
         return lr
 
-    def _sgd(
-        self, parameters: Vector, gradient: Vector, lr: float, momentum: float, *, decay: float, nesterov: bool
-    ) -> None:
-        """Apply `torch.optim.SGD`'s update (momentum: Polyak 1964; Nesterov: Sutskever et al. 2013)."""
-        factors = loops.SgdFactors(np.float32(lr), np.float32(momentum), np.float32(decay), nesterov)
+    def _sgd(self, settings: SgdSpec, step: int, parameters: Vector, gradient: Vector) -> None:
+        """Apply `torch.optim.SGD`'s update (momentum: Polyak 1964)."""
+        lr = self._scheduled_lr(settings, step)
+        factors = loops.SgdFactors(np.float32(lr), np.float32(settings.momentum), np.float32(settings.weight_decay))
         loops.run(loops.sgd, (parameters, gradient, self.slots["velocity"]), factors, self.threads)
 
     def _adamw(self, settings: AdamWSpec, step: int, parameters: Vector, gradient: Vector) -> None:
         """Apply AdamW's update (Loshchilov and Hutter 2019, algorithm 2)."""
         lr = self._scheduled_lr(settings, step)
-        updates = step + 1 - self.first_step
+        updates = step + 1
         factors = loops.AdamWFactors(
             beta1=np.float32(settings.beta1),
             rest1=np.float32(1.0 - settings.beta1),
@@ -89,16 +82,8 @@ class Optimizer:
 
 
 def build(spec: EngineSpec, threads: int = 1) -> Optimizer:
-    """Create the optimizer of a job's replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
-    if spec.local is None:
-        return build_inner(spec, threads)
-    return Optimizer(spec.local, spec.parameters, spec.steps, max_grad_norm=spec.max_result_norm, threads=threads)
-
-
-def build_inner(spec: EngineSpec, threads: int = 1, first_step: int = 0) -> Optimizer:
-    """Create the optimizer that a spec names, starting at `first_step`."""
-    steps = spec.steps * spec.inner_steps
-    return Optimizer(spec.optimizer, spec.parameters, steps, spec.max_grad_norm, threads, first_step)
+    """Create the optimizer of a job's replicated state."""
+    return Optimizer(spec.optimizer, spec.parameters, spec.steps, spec.max_grad_norm, threads)
 
 
 def norm(vector: Vector) -> float:

@@ -3,21 +3,19 @@
 The ledger has the digest of each unchecked result, and of the inputs from which it should follow. An accusation's file
 has the state before the step. So the gateway computes its contribution again, this time alone, and compares.
 
-A result is compared only with a computation on the very same inputs. No file can therefore frame a browser, and neither
-can another browser whose lie has changed the weights of a later local step.
+A result is compared only with a computation on the very same inputs. No file can therefore frame a browser.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 import msgspec
 from blake3 import blake3
 
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
-from hydra_node.compute.data.samples import InvalidSamplesError, Samples, SampleSource
-from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.data.samples import InvalidSamplesError, Samples
 from hydra_node.compute.engine.layout import MicroBatch
-from hydra_node.compute.engine.model import Gradient, Model, add_gradients
+from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets.errors import INVALID_DATA
@@ -51,25 +49,19 @@ def inputs_digest(parameters: bytes, batch: MicroBatch) -> bytes:
     return blake3(msgspec.msgpack.encode((parameters, batch.bucket, tensors), order="deterministic")).digest()
 
 
-def find_liars(model: Model, samples: SampleSource, step: int, results: Iterable[Unchecked]) -> set[str]:
+def find_liars(model: Model, samples: Samples, results: Iterable[Unchecked]) -> set[str]:
     """Recompute a contribution, and return the keys that signed another result for one of its micro-batches.
 
     Args:
         model: Holds the parameters before the step.
         samples: The gateway's local batch.
-        step: The number of the false step.
         results: What browsers have signed in that step.
     """
-    true_digests: dict[bytes, str] = {}
-
-    def terms(inner_batch: Samples) -> Iterator[Gradient]:
-        parameters = parameters_digest(model.parameters)
-        for batch in model.program.micro_batches(inner_batch):
-            term = model.micro_gradient(batch)
-            true_digests[inputs_digest(parameters, batch)] = result_digest(term)
-            yield term
-
-    contribution(model, samples, step, lambda inner_batch: add_gradients(model.size, terms(inner_batch)))
+    parameters = parameters_digest(model.parameters)
+    true_digests = {
+        inputs_digest(parameters, batch): result_digest(model.micro_gradient(batch))
+        for batch in model.program.micro_batches(samples)
+    }
     return {each.signer for each in results if true_digests.get(each.inputs, each.digest) != each.digest}
 
 
@@ -90,7 +82,7 @@ def trace(ipfs: IpfsClient, ledger: PayoutBook, job: StoredJob, peer: str, cid: 
             if not results or peer not in record.ranges:
                 return set()
             model.load(state.parameters)
-            batch = local_batch(job.spec, samples, Sampler(job.spec.seed, len(samples)), record.ranges[peer])
-            return find_liars(model, batch, record.step, results)
+            batch = samples.draw(Sampler(job.spec.seed, len(samples)), record.ranges[peer])
+            return find_liars(model, batch, results)
     except (InvalidEvidenceError, InvalidStepError, InvalidPositionError, InvalidSamplesError, *INVALID_DATA):
         return set()  # validators dismiss such an accusation too

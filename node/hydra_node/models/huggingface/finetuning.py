@@ -152,7 +152,6 @@ def draft(
         targets_per_sample=round(preprocessor.targets / len(stored), 2) or 1.0,
         files=files,
         sample=preprocessor.describe(shown),
-        max_lr=0.0 if options.lr else defaults.max_lr,
         other_sizes=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
         split=replace(split, validation=scored[np.isin(scored, ordered.rows)]),  # the model may have skipped some
     )

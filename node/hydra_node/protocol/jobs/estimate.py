@@ -91,9 +91,7 @@ def relay_seconds(spec: EngineSpec, trainers: int, relayed_share: float = RELAYE
 
 def checkpoint_bytes(spec: TrainingSpec) -> int:
     """Return the size of the full state: the trainable parameters and the optimizer's vectors, in float32."""
-    # With local steps only the outer optimizer has a state, since the inner one starts anew in every step.
-    keeps_only_momentum = spec.local is not None or isinstance(spec.optimizer, SgdSpec)
-    optimizer_vectors = 1 if keeps_only_momentum else 2
+    optimizer_vectors = 1 if isinstance(spec.optimizer, SgdSpec) else 2
     return 4 * spec.parameters * (1 + optimizer_vectors)
 
 

@@ -213,8 +213,7 @@ def audit_warnings(document: SettlementDocument, spec: TrainingSpec, step: int) 
     """Return a closing round's reasons why the model after `step` steps is incomplete or contains false work."""
     warnings = []
     if document.steps < spec.steps and document.steps <= step:
-        done, planned = document.steps * spec.inner_steps, spec.steps * spec.inner_steps
-        warnings.append(f"the job ended after {done:,} of {planned:,} steps")
+        warnings.append(f"the job ended after {document.steps:,} of {spec.steps:,} steps")
     steps = ", ".join(str(each) for each in document.false_steps if each < step)
     if steps:
         warnings.append(f"the model includes false steps that were found only after their certification: {steps}")

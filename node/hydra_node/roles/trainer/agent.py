@@ -294,7 +294,7 @@ class Trainer:
         if not client.history.find(TrainerJoined, job_id=self._job_id, trainer=client.address):
             raise RpcUnavailableError(f"the endpoint does not show yet that this wallet has joined {name}")
         rate = self.job.terms.rate_per_sample
-        self._report(Joined(text, steps=spec.steps, local_steps=spec.inner_steps, rate_wei=rate))
+        self._report(Joined(text, steps=spec.steps, rate_wei=rate))
 
     @contextlib.asynccontextmanager
     async def _online(self) -> AsyncIterator[None]:

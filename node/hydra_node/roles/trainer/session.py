@@ -200,7 +200,7 @@ class TrainingSession:
             return False
         head = monitor.head
         if head.launch != self._part.head.launch:
-            text = f"job {monitor.job_id}: launch {head.launch} continues after {self._count(head.step)}"
+            text = f"job {monitor.job_id}: launch {head.launch} continues after {pluralize(head.step, 'step')}"
             details = {"launch": head.launch, "steps": head.step}
             monitor.report(Notice(text if head.launch > 1 else "", Topic.LAUNCH, details=details))
         is_founding = head.step == head.first_step and monitor.client.address in head.roster
@@ -328,7 +328,7 @@ class TrainingSession:
 
     async def _download_state(self, head: Head, threads: int) -> TrainState | None:
         monitor = self._monitor
-        text = f"job {monitor.job_id}: downloading the checkpoint after {self._count(head.step)}"
+        text = f"job {monitor.job_id}: downloading the checkpoint after {pluralize(head.step, 'step')}"
         monitor.report(Notice(text, Topic.FETCHING_CHECKPOINT, details={"steps": head.step}))
 
         async def download() -> TrainState | None:
@@ -352,7 +352,7 @@ class TrainingSession:
             self._host.identity,
             self._workload.swarm,
             self._workload,
-            CollectiveOptions(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec, grace=self._grace),
+            CollectiveOptions(clip_slack=spec.clip, max_norm=spec.max_grad_norm, codec=spec.codec, grace=self._grace),
             policy=Roster(monitor.enrollment.peers(head.roster), head.first_step),
             may_start=self._may_start,
             uploads=self._host.exchange.uploads,
@@ -421,12 +421,8 @@ class TrainingSession:
         if notice is not None:
             report(Notice(f"job {self._job.job_id}: {notice}"))
         if step.step + 1 == self._spec.steps:
-            text = f"job {self._job.job_id}: trained {self._count(self._spec.steps)}"
+            text = f"job {self._job.job_id}: trained {pluralize(self._spec.steps, 'step')}"
             report(Notice(text, Topic.TRAINED, details={"digest": step.digest.hex()}))
-
-    def _count(self, steps: int) -> str:
-        """Describe a number of all-reduces as the optimizer steps that the sponsor asked for."""
-        return pluralize(steps * self._spec.inner_steps, "step")
 
 
 def _pack(proof: list[Entry], state: TrainState) -> bytearray:

@@ -5,8 +5,7 @@ import pytest
 import torch
 from torch import nn
 
-from hydra_node.compute.engine.contribution import contribution
-from hydra_node.compute.engine.model import FlatModel, Gradient
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.exact import seeding, tracing
 from hydra_node.compute.exact.backends import executor
@@ -91,24 +90,9 @@ def test_samples_whose_gradients_cancel_still_leave_a_trace():
     assert not any(output.any() for output in outputs.values())
 
 
-def test_local_steps_add_up_their_traces():
-    model = FlatModel.of(digits_program(local={"steps": 3}))
-    traces = []
-
-    def gradient(samples):
-        computed = model.gradient(samples)
-        traces.append(computed.trace)
-        return computed
-
-    trace = contribution(model, digits_samples(0, 60), 0, gradient).trace
-    assert trace.tobytes() == (traces[0] + traces[1] + traces[2]).tobytes()
-
-
 def test_a_trace_that_is_not_a_number_has_the_same_bits_everywhere():
-    model = FlatModel.of(digits_program(local={"steps": 2}))
+    model = FlatModel.of(digits_program())
     canonical = np.full(TRACE_SIZE, np.nan, np.float32)
-    unusual = Gradient(np.zeros(model.size, np.float32), 0.0, -canonical)
-    assert contribution(model, digits_samples(0, 8), 0, lambda _: unusual).trace.tobytes() == canonical.tobytes()
     model.parameters[:] = -np.nan
     trace = model.gradient(digits_samples(0, 8).read_all()).trace
     assert np.isnan(trace).any()

@@ -137,7 +137,7 @@ def test_a_cancellation_reaches_the_threads_that_take_whole_micro_batches(comput
 
 def test_first_gradient_notices_one_wrong_bit_but_not_the_schedule() -> None:
     program = with_first_gradient(digits_program(), DATA)
-    rescheduled = with_spec(program, steps=7, global_batch=3, codec="int4", local={"steps": 5})
+    rescheduled = with_spec(program, steps=7, global_batch=3, codec="int4")
     check_first_gradient(FlatModel.of(rescheduled), DATA, spec_of(program).first_gradient)
 
     class Faulty(FlatModel):

@@ -23,10 +23,7 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.throttle import MAX_CREDIT_SECONDS, Throttle
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
-from hydra_node.compute.optim.optimizers import Optimizer
-from hydra_node.compute.spec import LocalSteps
 from hydra_node.errors import HydraError
-from tests.support.systems import not_on_windows
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.in_process_swarm import committed, one_step
 from tests.support.training.positions import trained_positions
@@ -200,17 +197,6 @@ def test_cpu_limit_counts_the_time_of_helper_threads() -> None:
     helper.start()
     helper.join()
     assert model.cpu_seconds() - started >= 0.05 / 2
-
-
-@not_on_windows("CPU clock that is fine enough for this ratio")
-async def test_fixed_cost_of_local_steps_does_not_make_a_small_batch_look_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Optimizer, "update", lambda *_: sum(range(200_000)))  # far costlier than this model's gradient
-    job = program(local=LocalSteps(steps=30), global_batch=300)
-    reports = []
-    for _ in range(5):  # each measures the fixed cost anew, since a shared core changes its speed
-        with TrainingWorkload(FlatModel.of(job), SAMPLES, "a") as workload:
-            reports.append((await workload.contribute(0, ((0, 30),))).telemetry)
-    assert max(each.overhead_seconds / each.compute_seconds for each in reports) > 2
 
 
 async def test_each_step_is_reported(make: Make) -> None:

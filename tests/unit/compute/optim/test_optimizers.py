@@ -84,8 +84,8 @@ def test_compiled_loops_round_every_operation_separately() -> None:
     lr, momentum, decay = random.uniform(0.1, 1, 3).astype(np.float32)
     direction = gradient + parameters * decay
     velocity = mean * momentum + direction
-    expected = np.stack([parameters - (direction + velocity * momentum) * lr, velocity])
-    loops.sgd(parameters, gradient, mean, loops.SgdFactors(lr, momentum, decay, nesterov=True))
+    expected = np.stack([parameters - velocity * lr, velocity])
+    loops.sgd(parameters, gradient, mean, loops.SgdFactors(lr, momentum, decay))
     assert np.stack([parameters, mean]).tobytes() == expected.tobytes()
 
 

@@ -38,7 +38,6 @@ def test_a_validator_keeps_no_result_for_long() -> None:
     [
         {},
         {"optimizer": {"name": "sgd", "lr": 0.1}},
-        {"local": {"steps": 2}},
     ],
 )
 def test_checkpoint_bytes_match_a_real_state(fields: dict) -> None:

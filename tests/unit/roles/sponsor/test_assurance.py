@@ -43,7 +43,6 @@ def test_a_plan_says_when_nothing_bounds_a_lie() -> None:
         return describe_trust(spec, []).get("risk", "")
 
     assert "too few" in risk(MIN_COMPARED - 1)
-    assert "local steps" in risk(MIN_COMPARED, local={"steps": 2})
     assert "clip" in risk(MIN_COMPARED, clip=0)
     assert not risk(MIN_COMPARED)
     assert not risk(1, audit_rate=1)

@@ -1,56 +1,38 @@
-"""`job create` chooses the mode, the local steps and the codec from the model and the links."""
+"""`job create` chooses the batch, the seats and the codec from the model and the links."""
 
 import itertools
-import time
 from functools import partial
-from unittest import mock
 
 import pytest
 
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.profiler import is_overhead_bound, measure
-from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.models import phones
 from hydra_node.models.hyperparameters import FROM_SCRATCH, apply_overrides, finetuning_defaults, schedule
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task
 from hydra_node.protocol.jobs.estimate import estimate
-from hydra_node.roles.sponsor.jobs.links import MIN_OUTER_STEPS, Links
-from tests.support.training.digits import digits_samples, digits_spec
-from tests.support.training.programs import digits_program
+from hydra_node.roles.sponsor.jobs.links import Links
+from tests.support.training.digits import digits_spec
 
 SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32, parameters=15_000, seats=2)
-CLOSED = Links("home", is_closed=True)
 
 
 def chosen(links: Links, samples_per_s: float, spec: TrainingSpec = SPEC) -> TrainingSpec:
     return parse(links.adapt(spec, samples_per_s).canonical_bytes())
 
 
-def test_a_lan_trains_synchronously_without_quantization() -> None:
+def test_a_lan_trains_without_quantization() -> None:
     assert chosen(Links("lan"), 100) == SPEC
 
 
 @pytest.mark.parametrize("speed", [5, 400, 1e6])
-def test_an_open_job_on_home_links_differs_from_a_lan_job_only_in_its_codec(speed: float) -> None:
-    assert chosen(Links("home", max_lr=1.0), speed) == SPEC.replace(codec="int8")
+def test_a_job_on_home_links_differs_from_a_lan_job_only_in_its_codec(speed: float) -> None:
+    assert chosen(Links("home"), speed) == SPEC.replace(codec="int8")
 
 
-@pytest.mark.parametrize("speed", [10, 50, 400])
-def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int) -> None:
-    spec = chosen(CLOSED, speed)
-    computing = spec.global_batch / spec.min_trainers / speed
-    assert spec.codec == "int4" and computing / (computing + CLOSED.exchange_seconds(spec, 2)) > 0.9
-    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers, spec.seats)
-    assert 100 * estimate(spec, terms, speed, 0, 1).upload_bytes < estimate(SPEC, terms, speed, 0, 1).upload_bytes
-    assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
-
-
-def test_a_large_swarm_takes_more_local_steps_because_it_shares_a_relay() -> None:
+def test_a_large_swarm_takes_longer_because_it_shares_a_relay() -> None:
     few, many = (SPEC.replace(min_trainers=n, seats=n, global_batch=16 * n, parameters=1_000_000) for n in (4, 64))
-    assert chosen(CLOSED, 20, many).inner_steps > 3 * chosen(CLOSED, 20, few).inner_steps
     terms = TrainingTerms(1, 10**9, SPEC.steps, 1, seats=64)
     assert estimate(many, terms, 20, 0, 1).slow_link_seconds > 3 * estimate(few, terms, 20, 0, 1).slow_link_seconds
 
@@ -71,25 +53,23 @@ def test_the_batch_and_the_seats_grow_with_the_data(rows: int, batch: int, seats
     assert fields["steps"] * batch == FROM_SCRATCH.epochs * rows
 
 
-@pytest.mark.parametrize("links", [Links("home"), CLOSED])
-def test_demanding_more_trainers_than_the_data_can_use_does_not_change_the_training(links: Links) -> None:
-    crowd = planned(Task.TEXT_CLASSIFICATION, 900, 40, links, min_trainers=16)
+def test_demanding_more_trainers_than_the_data_can_use_does_not_change_the_training() -> None:
+    crowd = planned(Task.TEXT_CLASSIFICATION, 900, 40, Links("home"), min_trainers=16)
     assert crowd.replace(min_trainers=2, seats=4) == planned(Task.TEXT_CLASSIFICATION, 900, 40, Links("home"))
 
 
 def test_a_job_has_no_seats_that_would_only_wait_for_the_links() -> None:
     fast, slow = (planned(Task.TEXT_CLASSIFICATION, 10_000, speed, Links("home")) for speed in (4000, 4))
     assert (fast.seats, slow.seats) == (4, 16)
-    assert planned(Task.TEXT_CLASSIFICATION, 10_000, 40, CLOSED).seats == 16
 
 
 def test_the_sponsor_may_set_the_seats_but_not_below_the_trainers_to_start() -> None:
-    assert [each and each.seats for each in CLOSED.choose(SPEC, 1e6, {"seats": 7})] == [7, 7]
+    assert Links("home").choose(SPEC, 1e6, {"seats": 7}).seats == 7
     with pytest.raises(InvalidSpecError, match="needs 2 trainers"):
-        CLOSED.choose(SPEC, 100, {"seats": 1})
+        Links("home").choose(SPEC, 100, {"seats": 1})
 
 
-@pytest.mark.parametrize("links", [Links("lan"), Links("home"), CLOSED])
+@pytest.mark.parametrize("links", [Links("lan"), Links("home")])
 @pytest.mark.parametrize(("task", "speed"), [(Task.TEXT_CLASSIFICATION, 36), (Task.CAUSAL_LM, 0.7)])
 def test_no_step_exceeds_two_minutes_whoever_comes(links: Links, task: Task, speed: float) -> None:
     for rows, min_trainers in itertools.product((300, 10**4, 10**5, 10**6), (1, 2, 6, 16, 50, 64)):
@@ -104,22 +84,6 @@ def test_shorter_steps_keep_what_the_sponsor_chose() -> None:
     assert slow(batch=100).global_batch == 100
     assert (slow(steps=7).steps, slow(steps=7).global_batch) == (7, 16)
     assert slow(lr=0.0123).optimizer.lr == 0.0123
-
-
-@pytest.mark.parametrize(
-    ("links", "lr"),
-    [
-        (CLOSED._replace(max_lr=0.01), 0.002),
-        (CLOSED._replace(max_lr=0.0015), 0.0015),
-        (CLOSED, 0.001),
-        (Links("lan", max_lr=0.01), 0.001),
-    ],
-)
-def test_local_steps_raise_the_learning_rate_only_as_far_as_allowed(links: Links, lr: float) -> None:
-    spec = apply_overrides(SPEC.replace(seats=4), {"optimizer": {"name": "adamw", "lr": 0.001}})
-    optimizer = chosen(links, 50, spec).to_dict()["optimizer"]
-    assert optimizer["lr"] == lr
-    assert (optimizer["eps"] > 1e-5) == (lr == 0.002), "only a doubled rate is damped"
 
 
 @pytest.mark.parametrize(("rows", "batch"), [(1000, 256), (5000, 1000), (10**6, 4096)])
@@ -140,60 +104,13 @@ def test_the_advice_for_phones_names_only_options_that_apply() -> None:
     assert phones.describe(spec, micro_batch=16, samples_per_s=50).endswith("cannot help: raise --batch")
 
 
-def test_throughput_includes_the_inner_optimizer() -> None:
-    """Validators size their windows by it, and an update can take longer than a small batch's gradient."""
-    program = digits_program(optimizer={"name": "adamw", "lr": 0.01}, local={"steps": 8}, global_batch=32)
-    with mock.patch.object(Optimizer, "update", side_effect=lambda *_: time.sleep(0.05)):
-        assert measure(FlatModel.of(program), digits_samples()) < 40
-
-
-@pytest.mark.parametrize(("batch", "bound"), [(8, True), (4096, False)])
-def test_batch_sizing_is_pointless_if_the_batch_hardly_affects_the_time(batch: int, bound: bool) -> None:
-    program = digits_program(local={"steps": 2}, global_batch=2 * batch)
-    assert is_overhead_bound(FlatModel.of(program), digits_samples()) == bound
-
-
-def test_the_alternative_is_what_asking_for_it_gives() -> None:
-    faster = Links("home").alternative(SPEC, 100)
-    assert faster and faster.local and faster == Links("home", faster.inner_steps).adapt(SPEC, 100)
-    assert CLOSED.alternative(SPEC, 100) == Links("home", 1).adapt(SPEC, 100)
-    assert Links("lan").alternative(SPEC, 100) is None
-    assert Links("home", 1).alternative(SPEC.replace(browsers=True), 100) is None
-
-
-def test_a_slow_enough_model_needs_no_local_steps() -> None:
-    assert chosen(CLOSED, 5) == SPEC.replace(codec="int8")
-
-
-@pytest.mark.parametrize("steps", [40, 59, 300, 1001])
-def test_a_short_job_keeps_enough_outer_steps(steps: int) -> None:
-    spec = chosen(CLOSED, 1e6, SPEC.replace(steps=steps))
-    assert spec.local and spec.steps >= MIN_OUTER_STEPS
-
-
-def test_a_very_short_job_is_synchronous_with_8_bits() -> None:
-    spec = chosen(CLOSED, 100, SPEC.replace(steps=39))
-    assert (spec.local, spec.codec, spec.steps) == (None, "int8", 39)
-
-
-def test_the_sponsor_may_choose_the_local_steps() -> None:
-    assert chosen(CLOSED, 1e6).inner_steps == 477
-    assert chosen(Links("home", 64), 1e6).inner_steps == 64
-
-
-def test_more_local_steps_than_the_job_has_are_refused() -> None:
-    with pytest.raises(InvalidSpecError, match="--local-steps"):
-        Links("home", 20_000).adapt(SPEC, 100)
-
-
 def test_overrides_keep_the_planned_settings_that_they_do_not_name() -> None:
-    planned = chosen(Links("home", 64), 100)
-    spec = apply_overrides(planned, {"optimizer": {"name": "sgd"}, "local": {"lr": 0.5}, "codec": "int8"})
-    assert (spec.optimizer.name, spec.optimizer.lr) == ("sgd", planned.optimizer.lr)
-    assert spec.local and (spec.local.steps, spec.local.lr, spec.codec) == (64, 0.5, "int8")
+    planned = apply_overrides(SPEC, {"optimizer": {"name": "adamw", "lr": 0.0123}})
+    spec = apply_overrides(planned, {"optimizer": {"name": "sgd"}, "codec": "int8"})
+    assert (spec.optimizer.name, spec.optimizer.lr, spec.codec) == ("sgd", 0.0123, "int8")
 
 
-@pytest.mark.parametrize("overrides", [{"program": "bafy"}, {"seed": 2}, {"local": {"steps": 8}}])
+@pytest.mark.parametrize("overrides", [{"program": "bafy"}, {"seed": 2}])
 def test_overrides_cannot_contradict_the_plan(overrides: dict[str, object]) -> None:
     with pytest.raises(InvalidRequestError, match="cannot be set directly"):
         apply_overrides(SPEC, overrides)

@@ -6,11 +6,11 @@ from hydra_node.roles.sponsor.jobs.progress import JobProgress
 
 
 def test_the_estimate_ignores_jitter_but_follows_a_slowdown() -> None:
-    progress = JobProgress(steps=10, inner_steps=50)
+    progress = JobProgress(steps=10)
     progress.observe(1, 1000)
     for done, timestamp, end in ((2, 1100, 1900), (3, 1215, 1900), (4, 1290, 1900), (5, 2000, 3250)):
         progress.observe(done, timestamp)
-        expected = f"{50 * done} of 500 steps done; training ends at about {format_timestamp(end)}"
+        expected = f"{done} of 10 steps done; training ends at about {format_timestamp(end)}"
         assert progress.describe(Phase(TRAINING), None) == expected
 
 

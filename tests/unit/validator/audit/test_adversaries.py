@@ -19,12 +19,12 @@ from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEER
 from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
 
 FALSE_CONTRIBUTIONS = sorted(set(ATTACKS) - {"slow"})
-LOCAL_STEPS = {"local": {"steps": 2}, "optimizer": {"name": "adamw", "lr": 0.01}, "max_grad_norm": 1.0}
+CLIPPED_ADAMW = {"optimizer": {"name": "adamw", "lr": 0.01}, "max_grad_norm": 1.0}
 CODECS = ["fp32", "int8", "int4"]
-WITH_AND_WITHOUT_LOCAL_STEPS = pytest.mark.parametrize("fields", [{}, LOCAL_STEPS], ids=["gradients", "local steps"])
+WITH_BOTH_OPTIMIZERS = pytest.mark.parametrize("fields", [{}, CLIPPED_ADAMW], ids=["default", "clipped adamw"])
 
 
-@WITH_AND_WITHOUT_LOCAL_STEPS
+@WITH_BOTH_OPTIMIZERS
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("kind", FALSE_CONTRIBUTIONS)
 def test_every_cheat_is_named_from_its_first_false_step(kind: str, codec: str, fields: dict[str, Any]) -> None:
@@ -37,7 +37,7 @@ def test_every_cheat_is_named_from_its_first_false_step(kind: str, codec: str, f
     assert alone == [{}, {EVE: offense}]
 
 
-@WITH_AND_WITHOUT_LOCAL_STEPS
+@WITH_BOTH_OPTIMIZERS
 @pytest.mark.parametrize("codec", CODECS)
 def test_what_production_members_sign_is_true_until_an_owner_lies(codec: str, fields: dict[str, Any]) -> None:
     job = program(codec=codec, **fields)

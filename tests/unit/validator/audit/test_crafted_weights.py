@@ -22,7 +22,7 @@ HALF = 520  # of the first hidden layer, which is wider than one block of a matr
 MACHINES = [("cpu", 2), ("reference", 1)]  # of the trainers; the validator uses the fused kernels on one thread
 SETTINGS: dict[str, dict[str, Any]] = {
     "fp32": {},
-    "int4 with local steps": {"codec": "int4", "local": {"steps": 3}},
+    "int4": {"codec": "int4"},
 }
 
 
@@ -111,9 +111,9 @@ def test_crafted_weights_are_verified_across_machines(name: str, setting: str, d
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("device", "threads"), MACHINES)
-def test_chaotic_local_steps_are_verified_across_machines(device: str, threads: int) -> None:
-    fields: dict[str, Any] = {"optimizer": {"name": "adamw", "lr": 0.3}, "local": {"steps": 60}}
-    assert_nobody_is_named(program((32, 32, 32), steps=2, global_batch=240, **fields), device, threads)
+def test_chaotic_steps_are_verified_across_machines(device: str, threads: int) -> None:
+    fields: dict[str, Any] = {"optimizer": {"name": "adamw", "lr": 0.3}}
+    assert_nobody_is_named(program((32, 32, 32), steps=60, global_batch=8, **fields), device, threads)
 
 
 @pytest.mark.parametrize("codec", ["fp32", "int8", "int4"])

@@ -169,7 +169,7 @@ def _review(session: Session, request: JobRequest, planned: JobPlan, price: Quot
 
 
 def _confirm(session: Session, request: JobRequest, inputs: JobInputs, spec: TrainingSpec, reward: int) -> None:
-    length = pluralize(spec.steps * spec.inner_steps, "step")
+    length = pluralize(spec.steps, "step")
     amount = session.signer.currency.format(reward, "exact")
     published = "your module and its data"
     if inputs.sources:  # somebody else's job file can name any path on this machine

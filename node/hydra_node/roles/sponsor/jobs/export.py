@@ -117,7 +117,7 @@ def describe_export(trained: TrainedModel, assessment: Assessment | None, path: 
     """Return the event that says what was saved and how good it is, with `further` lines."""
     checkpoint = str(trained.checkpoint)
     origin = f"job {trained.job_id}" if trained.job_id else "this run"
-    steps = f"step {trained.step:,} of {trained.spec.steps * trained.spec.inner_steps:,}"
+    steps = f"step {trained.step:,} of {trained.spec.steps:,}"
     caveat = "" if trained.is_final else " (not final)"
     headline = f"{path}: the model of {origin} at {steps}{caveat}, {checkpoint}"
     if assessment and assessment.exports_baseline:

@@ -109,8 +109,7 @@ def _train(
         if not validation.samples or (state.step % spacing and not is_last):
             return False
         earlier = folder.curve()
-        step = state.step * spec.inner_steps
-        if earlier.points and step <= earlier.points[-1].step:  # a resumed run repeats some steps
+        if earlier.points and state.step <= earlier.points[-1].step:  # a resumed run repeats some steps
             return stops_early and earlier.has_plateaued
         curve = CheckpointScorer.of(ipfs, model, validation).extend(earlier, state.parameters, state.step)
         if state.step and curve.best == curve.points[-1]:
@@ -124,8 +123,8 @@ def _train(
     if last.step < spec.steps:
         report(Note(f"stopped early, {NO_IMPROVEMENT}; --no-early-stopping takes all steps"))
     curve = folder.curve()
-    step = choose_step(curve, [each * spec.inner_steps for each in (0, *folder.checkpoints.steps(), last.step)])
-    if step == last.step * spec.inner_steps:
+    step = choose_step(curve, [0, *folder.checkpoints.steps(), last.step])
+    if step == last.step:
         checkpoint = ipfs.add(checkpoint_buffers(open_program(ipfs, spec), last.parameters, last.step))
     else:
         checkpoint = store_kept(ipfs, spec, folder, step)
@@ -151,13 +150,13 @@ def _for_this_machine(session: Session, request: JobRequest) -> JobRequest:
 
 def _run_name(request: JobRequest, spec: TrainingSpec) -> str:
     """Return a name that two runs share only if they train the same program on the same samples in the same way."""
-    choices = [request.training, request.links, request.local_steps, request.spec, bool(request.trainers)]
+    choices = [request.training, request.links, request.spec]
     identity = msgspec.json.encode([spec.program, spec.dataset, choices], order="deterministic", enc_hook=str)
     return hashlib.sha256(identity).hexdigest()[:32]
 
 
 def _first_spec(folder: Path, planned: TrainingSpec) -> TrainingSpec:
-    """Return the spec with which a run began. A new plan may differ, since local steps follow a measured speed."""
+    """Return the spec with which a run began. A new plan may differ, since its batch follows a measured speed."""
     file = folder / "spec.json"
     if not file.exists():
         write_private(file, planned.canonical_bytes())

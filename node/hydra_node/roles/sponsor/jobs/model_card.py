@@ -145,8 +145,7 @@ def render_card(
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
         "Dataset CID": origin.dataset or spec.dataset,
         "Dataset license": repr(Lineage(origin.data_terms).license_name)[1:-1],  # untrusted, so on one line
-        "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
-        + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
+        "Training": f"{spec.steps:,} steps of {spec.global_batch:,} samples",
         "Checkpoint": f"after {pluralize(trained.step, 'step')}" + ("" if trained.is_final else ", not final"),
         "Training samples balanced by": ", ".join(origin.balanced_by),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",

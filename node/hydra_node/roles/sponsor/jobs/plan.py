@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 import msgspec
 
-from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.model import FlatModel, first_gradient
+from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
-from hydra_node.compute.spec import MAX_SEATS, TrainingSpec
+from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import sharded
 from hydra_node.evaluation.results import Validation
 from hydra_node.events import Busy, Listener, Planning
@@ -50,7 +50,6 @@ class JobPlan(NamedTuple):
 
     Attributes:
         spec: The complete spec.
-        alternative: For comparing times, the job with local steps if `spec` has none, and the reverse.
         links: The trainers' network, for which the job was planned.
         trainers: The addresses of the only trainers that may join. Empty if the sponsor names none.
         is_hosted: Whether the job was planned for a network that admits only the members of a host.
@@ -70,7 +69,6 @@ class JobPlan(NamedTuple):
     """
 
     spec: TrainingSpec
-    alternative: TrainingSpec | None
     links: LinkKind
     trainers: list[str]
     is_hosted: bool
@@ -90,7 +88,7 @@ class JobPlan(NamedTuple):
 
 
 @collecting_rarely()
-def plan(  # noqa: PLR0915  # the steps read best in one place
+def plan(
     request: JobRequest,
     inputs: JobInputs,
     ipfs: IpfsClient,
@@ -156,10 +154,7 @@ def plan(  # noqa: PLR0915  # the steps read best in one place
         )
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     provenance = {**draft.provenance, "title": request.title, "software": software, "balanced_by": options.balance_by}
-    local_steps = request.local_steps or (1 if options.browsers else None)
-    links = Links(
-        request.links or default_links, local_steps, draft.max_lr, is_hosted or bool(inputs.trainers), options
-    )
+    links = Links(request.links or default_links, options)
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
@@ -184,12 +179,10 @@ def plan(  # noqa: PLR0915  # the steps read best in one place
 
         # 4. Fit the steps, the codec and the seats to that speed, and apply the request's own spec fields.
         seats = min(program.spec.seats, len(inputs.trainers) or MAX_SEATS)
-        chosen, alternative = links.choose(program.spec.replace(seats=seats), speed, request.spec)
+        chosen = links.choose(program.spec.replace(seats=seats), speed, request.spec)
         model.program = replace(program, spec=chosen)
-        if chosen.local:
-            speed = profiler.measure(model, train)  # now with the inner optimizer
         shares = chosen.shares
-        if "shares" not in request.spec and _is_batch_size_irrelevant(model, train, speed):
+        if "shares" not in request.spec and _is_batch_size_irrelevant(chosen, speed):
             shares = "equal"  # sizing could only give all work to the fastest trainer
 
         # 5. Build the spec from these parts.
@@ -203,7 +196,6 @@ def plan(  # noqa: PLR0915  # the steps read best in one place
         spec = TrainingSpec.make(**chosen.to_dict() | parts)
         return JobPlan(
             spec=spec,
-            alternative=TrainingSpec.make(**alternative.to_dict() | parts) if alternative else None,
             links=links.kind,
             trainers=inputs.trainers,
             is_hosted=is_hosted,
@@ -271,9 +263,6 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
     )
 
 
-def _is_batch_size_irrelevant(model: FlatModel, train: SampleSource, samples_per_s: float) -> bool:
+def _is_batch_size_irrelevant(spec: EngineSpec, samples_per_s: float) -> bool:
     """Return whether a smaller local batch would hardly shorten a trainer's step."""
-    spec = model.program.spec
-    if spec.browsers:
-        return spec.global_batch / spec.min_trainers / samples_per_s < BROWSER_STEP_SECONDS
-    return spec.local is not None and profiler.is_overhead_bound(model, train)
+    return spec.browsers and spec.global_batch / spec.min_trainers / samples_per_s < BROWSER_STEP_SECONDS

@@ -12,15 +12,13 @@ MIN_REVISION_SECONDS = 60
 
 @dataclass
 class JobProgress:
-    """Describes a job's progress in the steps that its sponsor asked for, with an estimate that rarely changes.
+    """Describes a job's progress, with an estimate that rarely changes.
 
     Attributes:
-        steps: The job's steps as the chain counts them: one per all-reduce.
-        inner_steps: Optimizer steps in each of them.
+        steps: The number of steps that the job is to take.
     """
 
     steps: int
-    inner_steps: int = 1
     _done: int = field(default=0, init=False)
     _first: tuple[int, int] | None = field(default=None, init=False)
     _end: int = field(default=0, init=False)
@@ -47,7 +45,7 @@ class JobProgress:
             return f"{phase}; if one does not join, `hydra-node volunteer status` on its computer says why"
         if not self._done or phase.label == UNDER_APPEAL:
             return str(phase)
-        count = f"{self._done * self.inner_steps:,} of {self.steps * self.inner_steps:,} steps done"
+        count = f"{self._done:,} of {self.steps:,} steps done"
         if pay_at:
             return f"{count}; pay and refund are released at {format_timestamp(pay_at)}"
         if loss is not None:

@@ -99,9 +99,6 @@ class JobRequest(Options):
     """Addresses or wallet names of the only trainers that may join. The list is public and final. Default: anyone."""
     links: Literal["home", "lan"] | None = None
     """The trainers' network. Default: "home", except on a devnet."""
-    local_steps: Annotated[int | None, Meta(ge=1)] = None
-    """Optimizer steps per all-reduce; 1 is synchronous. Default: 1, but on a hosted network and for named trainers it
-    follows from `links`."""
     spec: Annotated[Mapping[str, Any], NO_FLAG] = field(default_factory=dict)
     """Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`."""
     payment: PaymentOptions = field(default_factory=PaymentOptions)

@@ -1,7 +1,7 @@
 """A plan in words and figures, as its sponsor sees it before anything is trained or paid."""
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -14,7 +14,6 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vector_format
-from hydra_node.errors import HydraError
 from hydra_node.evaluation.curve import PATIENCE
 from hydra_node.evaluation.validation_text import describe_baseline, warn_of_weak_start
 from hydra_node.events import Listener, Notice, Plan
@@ -26,7 +25,7 @@ from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
 from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, SEAT_TOLERANCE, Links
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
-from hydra_node.roles.sponsor.jobs.price import Quote, quote
+from hydra_node.roles.sponsor.jobs.price import Quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system.terminal import format_number, pluralize
 
@@ -38,7 +37,7 @@ _RISKS = ("risk", "poison", "decline")
 def show_local(request: JobRequest, plan: JobPlan, report: Listener, threads: int) -> Plan:
     """Report and return the plan of a run on so many `threads` of this machine."""
     lines = _describe_training(request, plan, "they stay on this machine")
-    micro_batches = math.ceil(plan.spec.global_batch / plan.spec.inner_steps / plan.micro_batch)
+    micro_batches = math.ceil(plan.spec.global_batch / plan.micro_batch)
     cores = min(threads, micro_batches)  # further threads share a micro-batch, which gains little
     duration = _local_duration(plan, cores)
     lines["time"] = f"about {duration} on {pluralize(cores, 'core')}"
@@ -53,12 +52,9 @@ def show_unpriced(request: JobRequest, plan: JobPlan, report: Listener, remedy: 
     def needs_of(spec: TrainingSpec) -> ResourceEstimate:
         return estimate(spec, None, plan.samples_per_s, plan.input_bytes, validators=1)
 
-    def seated_needs_of(spec: TrainingSpec) -> ResourceEstimate:
-        return needs_of(fully_seated(spec))
-
     needs = needs_of(plan.spec)
     lines = _describe_training(request, plan, _describe_publicity(plan))
-    lines |= _describe_swarm(plan, needs, seated_needs_of(plan.spec), _describe_alternative(plan, seated_needs_of))
+    lines |= _describe_swarm(plan, needs, needs_of(fully_seated(plan.spec)))
     lines["cost"] = f"unknown; {remedy}"
     lines |= describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted)
     return _show(request, plan, lines, report, **needs._asdict())
@@ -66,11 +62,8 @@ def show_unpriced(request: JobRequest, plan: JobPlan, report: Listener, remedy: 
 
 def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
     """Report and return the plan of a paid job, with its terms."""
-    alternative = _describe_alternative(
-        plan, lambda spec: quote(client, request, plan._replace(spec=spec)).seated_needs
-    )
     lines = _describe_training(request, plan, _describe_publicity(plan))
-    lines |= _describe_swarm(plan, price.needs, price.seated_needs, alternative)
+    lines |= _describe_swarm(plan, price.needs, price.seated_needs)
     lines |= _describe_terms(plan.spec, price, client.currency)
     if _may_stop_early(request, plan):
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
@@ -181,7 +174,7 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
         "data": f"{plan.train:,} training and {plan.validation.samples:,} validation samples; {publicity}",
         "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
         "balance": _describe_balance(plan),
-        "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
+        "training": f"{spec.steps:,} steps of {spec.global_batch:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
         "baseline": _describe_baseline(plan),
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
@@ -195,21 +188,15 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
     return lines
 
 
-def _describe_swarm(
-    plan: JobPlan, needs: ResourceEstimate, seated_needs: ResourceEstimate, alternative: str
-) -> dict[str, str]:
+def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: ResourceEstimate) -> dict[str, str]:
     spec = plan.spec
     memory = profiler.TRAINER_RUNTIME_BYTES + profiler.state_bytes(spec, profiler.TRAINER_VECTORS) + plan.working_bytes
-    exchange = "synchronous"
-    if spec.local:
-        exchange = f"every {spec.inner_steps} steps (DiLoCo)"
     duration = _describe_duration(plan, needs)
     lines = {
-        "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
+        "exchange": f"{spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one core here",
         "sizes": _describe_sizes(plan, _duration(plan, needs)),
         "seats": _describe_seats(plan, needs, seated_needs),
-        "or": alternative,
         "local": _compare_with_local(plan, needs, seated_needs),
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
@@ -278,23 +265,6 @@ def _compare_with_local(plan: JobPlan, needs: ResourceEstimate, seated_needs: Re
     return f"{text}: --local is faster than this job"
 
 
-def _describe_alternative(plan: JobPlan, needs_of: Callable[[TrainingSpec], ResourceEstimate]) -> str:
-    """Say how long a full swarm would take with or without local steps, and how to ask. Empty without a choice."""
-    other = plan.alternative
-    if other is None:
-        return ""
-    mode = f"{other.inner_steps} local steps" if other.local else "synchronous steps"
-    option = f"--local-steps {other.inner_steps}"
-    try:
-        needs = needs_of(other)
-    except HydraError as error:
-        return f"{mode} ({option}) would need other terms: {error.what}"
-    text = f"about {_describe_duration(plan, needs)} for {pluralize(other.seats, 'trainer')} with {mode}: pass {option}"
-    if other.local and _assurance(other, plan.trainers, is_hosted=plan.is_hosted) is Assurance.NONE:
-        text += " if you accept that a single false update can then plant a backdoor, or list the trainers in --trainer"
-    return text
-
-
 def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dict[str, str]:
     offer = price.offer
     return {
@@ -334,21 +304,15 @@ def _warn_of_low_fee(spec: TrainingSpec, price: Quote) -> str:
     return f"validators may decline the job, since they are paid less for their work than trainers. {advice}"
 
 
-def _assurance(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool) -> Assurance:
-    return Assurance.of(is_fully_replayed=spec.audit_rate == 1, names_trainers=bool(trainers), is_hosted=is_hosted)
-
-
 def describe_trust(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool = False) -> dict[str, str]:
     """Return the lines of a plan that say what protects the model, given the addresses of any named `trainers`."""
-    assurance = _assurance(spec, trainers, is_hosted=is_hosted)
+    assurance = Assurance.of(is_fully_replayed=spec.audit_rate == 1, names_trainers=bool(trainers), is_hosted=is_hosted)
     lines = {"poison" if assurance is Assurance.NONE else "trust": PLAN_WORDING[assurance]}
     if trainers:
         lines["trainers"] = "only " + ", ".join(trainers)
     if assurance is Assurance.REPLAYED:
         return lines
-    if spec.local:
-        lines["risk"] = "with local steps, a single false update can plant a backdoor, however many trainers there are"
-    elif not spec.clip or not spec.max_grad_norm:
+    if not spec.clip or not spec.max_grad_norm:
         lines["risk"] = "with clip or max_grad_norm set to 0, a single false update can outweigh all others in its step"
     elif spec.min_trainers < MIN_COMPARED:
         lines["risk"] = (

@@ -117,14 +117,13 @@ async def find_model(
             if measure:
                 raise
             _log.warning("job %d: taking the last checkpoint, since it cannot be compared: %s", job_id, error)
-            latest = published[0] if published else folder.checkpoints.steps()[-1]
-            step = latest * spec.inner_steps
+            step = published[0] if published else folder.checkpoints.steps()[-1]
 
     curve = folder.curve()
     available = {published[0]} if published else set()
     available.update(folder.checkpoints.steps(), [0] if own else [])
-    step = choose_step(curve, {each * spec.inner_steps for each in available}, step)
-    if published and step == published[0] * spec.inner_steps:
+    step = choose_step(curve, available, step)
+    if published and step == published[0]:
         checkpoint = published[1]
     else:
         checkpoint = await asyncio.to_thread(store_kept, ipfs, spec, folder, step)
@@ -154,21 +153,19 @@ def choose_step(curve: ValidationCurve, available: Collection[int], wanted: int 
 def store_kept(ipfs: IpfsClient, spec: TrainingSpec, folder: RunFolder, step: int) -> Cid:
     """Put the kept parameters after `step` optimizer steps into the block store, and return their CID. Blocking."""
     program = open_program(ipfs, spec)
-    exchanges = step // spec.inner_steps
-    parameters = folder.checkpoints.read_parameters(program, exchanges)
-    return ipfs.add(checkpoint_buffers(program, parameters, exchanges), pin=False)
+    parameters = folder.checkpoints.read_parameters(program, step)
+    return ipfs.add(checkpoint_buffers(program, parameters, step), pin=False)
 
 
 def _with_audit(client: ChainClient, ipfs: IpfsClient, job_id: int, trained: TrainedModel) -> TrainedModel:
     """Add what the chain and the latest final round say about the steps that led to a checkpoint. Blocking."""
     history = client.history
     spec = trained.spec
-    exchanges = trained.step // spec.inner_steps
     head = head_of(history, job_id)
     if trained.is_final:
         result = settlements.read(ipfs, settlements.settled_rounds(history, job_id)[-1])
-        warnings = audit_warnings(result, spec, exchanges)
-        is_replayed = was_fully_replayed(spec, result) and exchanges <= result.steps
+        warnings = audit_warnings(result, spec, trained.step)
+        is_replayed = was_fully_replayed(spec, result) and trained.step <= result.steps
     else:
         warnings = (NEVER_FINAL if job_state(history, job_id).ended_at else NOT_FINAL,)
         accusations = len(history.find(Accused, job_id=job_id))

@@ -70,10 +70,10 @@ class RunFolder:
         save_record(self._file("named-model.json"), True)
 
     def unmeasured(self, spec: TrainingSpec) -> list[int]:
-        """Return the all-reduce steps of the checkpoints that the curve lacks, with step 0, in ascending order."""
+        """Return the steps of the checkpoints that the curve lacks, with step 0, in ascending order."""
         if not spec.validation_split:
             return []
-        measured = {point.step // spec.inner_steps for point in self.curve().points}
+        measured = {point.step for point in self.curve().points}
         return [step for step in (0, *self.checkpoints.steps()) if step not in measured]
 
     def capacity(self, spec: TrainingSpec) -> int:
@@ -88,7 +88,7 @@ class RunFolder:
         protected = self.unmeasured(spec)
         best = self.curve().best  # read last, in case another process has just measured one of those
         if best:
-            protected.append(best.step // spec.inner_steps)
+            protected.append(best.step)
         for step in steps_to_drop(kept, protected, capacity):
             self.checkpoints.delete(step)
 

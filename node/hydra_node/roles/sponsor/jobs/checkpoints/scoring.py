@@ -47,7 +47,7 @@ async def complete_curve(
         spec: The job.
         folder: Holds its checkpoints and its curve.
         validation: What its plan has prepared, if this machine has planned it.
-        published: The all-reduce steps and the CID of the model that a final round has named, if there is one.
+        published: The step and the CID of the model that a final round has named, if there is one.
         kept_scorer: Returns a scorer that the caller keeps loaded. By default, the model is loaded for this call only.
 
     Raises:
