@@ -28,7 +28,7 @@ def train_single(program: Program, train: SampleSource, test: SampleSource) -> B
     spec = program.spec
     sampler = Sampler(spec.seed, len(train))
     model = FlatModel.of(program)
-    optimizer = optimizers.build(spec)
+    optimizer = optimizers.build(spec, program.shapes())
     losses = []
     for step in range(spec.steps):
         batch = train.draw(sampler, [(step * spec.global_batch, (step + 1) * spec.global_batch)])

@@ -27,7 +27,7 @@ def train(model: FlatModel, samples: SampleSource, trainers: int) -> Iterator[St
     spec = model.program.spec
     codec = CODECS[spec.codec]
     sampler = Sampler(spec.seed, len(samples))
-    optimizer = optimizers.build(spec)
+    optimizer = optimizers.build(spec, model.program.shapes())
     for step in range(spec.steps):
         positions = np.arange(spec.global_batch) + step * spec.global_batch
         shares = np.array_split(positions, min(trainers, spec.global_batch))

@@ -27,7 +27,7 @@ def learning_curve(program: Program, train: SampleSource, validation: SampleSour
     """Run a job on one thread, and yield its progress from the start. Evaluations are not timed."""
     spec = program.spec
     model = build_model_within_memory(program)
-    optimizer = optimizers.build(spec)
+    optimizer = optimizers.build(spec, model.program.shapes())
     sampler = Sampler(spec.seed, len(train))
     parameters = model.vector()
     evaluated_after = {math.ceil(spec.steps * (index + 1) / EVALUATIONS) for index in range(EVALUATIONS)}

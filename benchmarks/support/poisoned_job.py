@@ -121,7 +121,7 @@ class Job:
     @cached_property
     def _honest(self) -> dict[int, _State]:
         """The states of the honest job before each possible attack, and at its end."""
-        state = _State(self._initial_parameters.copy(), optimizers.build(self.spec))
+        state = _State(self._initial_parameters.copy(), optimizers.build(self.spec, shapes={}))
         kept = {}
         for step in range(self.spec.steps):
             if step in self._starts:

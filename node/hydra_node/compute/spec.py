@@ -37,7 +37,7 @@ class _OptimizerSpec(Document, frozen=True, kw_only=True, tag_field="name"):
 
     @property
     def name(self) -> str:
-        """The optimizer's name in a spec: "sgd" or "adamw"."""
+        """The optimizer's name in a spec: "sgd", "adamw" or "muon"."""
         return str(self.__struct_config__.tag)
 
 
@@ -55,7 +55,11 @@ class AdamWSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="adamw"):
     eps: Annotated[float, Meta(gt=1e-12, le=1.0)] = 1e-8
 
 
-OptimizerSpec = SgdSpec | AdamWSpec
+class MuonSpec(AdamWSpec, frozen=True, kw_only=True, tag="muon"):
+    """Muon for the matrices of LoRA adapters, with Nesterov momentum `beta1`, and AdamW for all other parameters."""
+
+
+OptimizerSpec = SgdSpec | AdamWSpec | MuonSpec
 
 
 class Provenance(Document, frozen=True, kw_only=True):

@@ -2,9 +2,10 @@
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
+from hydra_node.compute.optim import muon
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec
 from hydra_node.models import phones
 from hydra_node.models.options import TrainingOptions, check_overrides
@@ -17,6 +18,9 @@ MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
 MIN_SEATS = 4
 """The smallest swarm in which a trainer can fail while enough remain to bound a false contribution."""
+
+ADAMW = {"name": "adamw"}
+MUON = {"name": "muon", "beta1": 0.8}  # a job has few steps, of which the usual momentum would span too many
 
 Spec = TypeVar("Spec", bound=EngineSpec)
 
@@ -38,6 +42,7 @@ class Defaults:
     short_job_lr: float = 0.0
     sample_grad_norm: float = math.inf
     max_lr: float = 0.0
+    optimizer: Mapping[str, Any] = field(default_factory=lambda: ADAMW)
 
 
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
@@ -60,6 +65,9 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
 def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
     if task is Task.CAUSAL_LM:
         return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
+    if options.lora and options.lora <= muon.MAX_RANK:
+        lr = min(3e-3, 1.15 / width)
+        return Defaults(5, 16, lr, 200, max_lr=2 * lr, optimizer=MUON)
     lr = min(2e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width)
     return Defaults(5, 16, lr, 200, max_lr=lr)
 
@@ -152,7 +160,7 @@ def schedule(
     # batch's gradient, it lets one lie outweigh many steps. Below that norm, it slows a short job.
     max_grad_norm = min(1.0, defaults.sample_grad_norm / math.sqrt(batch))
     return {
-        "optimizer": {"name": "adamw", "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
+        "optimizer": {**defaults.optimizer, "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
         "max_grad_norm": max_grad_norm,
         "global_batch": batch,
         "steps": steps,

@@ -60,7 +60,7 @@ def assert_trains_alike(engine: BrowserEngine, program: Program, samples_per_ste
     """Take a few optimizer steps, and compare the digests of every micro-batch's gradient and loss."""
     engine.load(prepare_download(program))
     model = FlatModel.of(program)
-    optimizer = optimizers.build(program.spec)
+    optimizer = optimizers.build(program.spec, program.shapes())
     random = np.random.default_rng(1)
     for step in range(STEPS):
         terms = []

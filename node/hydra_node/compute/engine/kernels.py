@@ -28,6 +28,7 @@ def compile_kernels() -> list[Any]:
         for gradient in (vector, received):
             loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero))
             loops.adamw(vector, gradient, vector, vector, factors)
+        loops.multiply(np.eye(2), np.eye(2))
         for gradient in (vector, received):  # last, because its cache tells other processes that all are compiled
             loops.sum_of_squares(gradient)
-    return [machine.run, loops.sgd, loops.adamw, loops.sum_of_squares]
+    return [machine.run, loops.sgd, loops.adamw, loops.multiply, loops.sum_of_squares]

@@ -38,13 +38,13 @@ class TrainState:
     @classmethod
     def start(cls, spec: EngineSpec, model: Model) -> Self:
         """Return the initial state, given a newly built `model`."""
-        optimizer = optimizers.build(spec, model.threads)
+        optimizer = optimizers.build(spec, model.program.shapes(), model.threads)
         return cls(0, model.vector(), optimizer, SamplerState())
 
     @classmethod
     def initial(cls, program: ProgramLayout, threads: int = 1) -> Self:
         """Return the initial state, reading the weights from the program's files."""
-        optimizer = optimizers.build(program.spec, threads)
+        optimizer = optimizers.build(program.spec, program.shapes(), threads)
         return cls(0, program.read_parameters(), optimizer, SamplerState())
 
     def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
@@ -74,7 +74,7 @@ class TrainState:
     def from_bytes(cls, program: ProgramLayout, data: bytes | memoryview, threads: int = 1) -> Self:
         """Deserialize the output of `to_bytes` and validate it against the program. The result may alias `data`."""
         size = program.spec.parameters
-        optimizer = optimizers.build(program.spec, threads)
+        optimizer = optimizers.build(program.spec, program.shapes(), threads)
         try:
             vectors, metadata = load(data)
             header = msgspec.json.decode(metadata[_HEADER], type=_Header)

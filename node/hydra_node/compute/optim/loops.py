@@ -1,6 +1,6 @@
 """The optimizers' inner loops, compiled so that an update passes over its vectors only once.
 
-Every argument is float32, and each operator is one correctly rounded IEEE 754 operation. Numba neither fuses nor
+Each operator is one correctly rounded IEEE 754 operation. Numba neither fuses nor
 reorders them unless it is given `fastmath`, so the result is the same on every processor.
 """
 
@@ -13,6 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 Vector = npt.NDArray[np.float32]
+Matrix = npt.NDArray[np.float64]
 
 MIN_THREAD_ELEMENTS = 1 << 18  # fewer are updated in less time than it takes to start a thread
 LANES = 256
@@ -83,6 +84,18 @@ def sum_of_squares(vector: Vector) -> float:
     for partial in lanes:
         total += partial
     return total
+
+
+@_compile
+def multiply(left: Matrix, right: Matrix) -> Matrix:
+    """Return the product of two float64 matrices. Unlike a BLAS library, this adds each sum's terms in their order."""
+    product = np.zeros((left.shape[0], right.shape[1]), np.float64)
+    for row in range(left.shape[0]):
+        for term in range(left.shape[1]):
+            factor = left[row, term]
+            for column in range(right.shape[1]):
+                product[row, column] += factor * right[term, column]
+    return product
 
 
 def run(loop: Callable[..., None], vectors: Sequence[Vector], factors: Any, threads: int) -> None:

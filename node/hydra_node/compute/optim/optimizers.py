@@ -6,15 +6,16 @@ used: `pow` and `cos` differ between math libraries.
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import numpy as np
 import numpy.typing as npt
 
-from hydra_node.compute.optim import loops
-from hydra_node.compute.spec import AdamWSpec, EngineSpec, OptimizerSpec, SgdSpec
+from hydra_node.compute.optim import loops, muon
+from hydra_node.compute.spec import AdamWSpec, EngineSpec, MuonSpec, OptimizerSpec, SgdSpec
 
 Vector = npt.NDArray[np.float32]
+Shapes = Mapping[str, tuple[int, ...]]
 
 
 @dataclass(eq=False)
@@ -27,6 +28,7 @@ class Optimizer:
         steps: The length of the learning rate schedule, in steps.
         max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
         threads: The CPU threads to use.
+        shapes: The shape of each parameter by its name, in the order of the vector. Only Muon reads the shapes.
         slots: The optimizer's state, in vectors of `size` elements.
     """
 
@@ -35,6 +37,7 @@ class Optimizer:
     steps: int
     max_grad_norm: float = 0.0
     threads: int = 1
+    shapes: Shapes = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         names = ["velocity"] if isinstance(self.settings, SgdSpec) else ["mean", "square"]
@@ -48,6 +51,8 @@ class Optimizer:
         match settings:
             case SgdSpec():
                 self._sgd(settings, step, parameters, gradient)
+            case MuonSpec():
+                self._muon(settings, step, parameters, gradient)
             case AdamWSpec():
                 self._adamw(settings, step, parameters, gradient)
 
@@ -80,10 +85,22 @@ class Optimizer:
         vectors = (parameters, gradient, self.slots["mean"], self.slots["square"])
         loops.run(loops.adamw, vectors, factors, self.threads)
 
+    @np.errstate(all="ignore")
+    def _muon(self, settings: MuonSpec, step: int, parameters: Vector, gradient: Vector) -> None:
+        """Apply AdamW's update, which also updates the momentum, and then replace it for the matrices of adapters."""
+        lr = self._scheduled_lr(settings, step)
+        decayed = parameters * np.float32(1.0 - lr * settings.weight_decay)
+        self._adamw(settings, step, parameters, gradient)
+        lookahead = self.slots["mean"] * np.float32(settings.beta1) + gradient * np.float32(1.0 - settings.beta1)
+        weights, starts, directions = (unflatten(each, self.shapes) for each in (parameters, decayed, lookahead))
+        for name, shape in self.shapes.items():
+            if muon.applies_to(name, shape):
+                weights[name][:] = starts[name] - muon.orthogonalize(directions[name]) * np.float32(lr)
 
-def build(spec: EngineSpec, threads: int = 1) -> Optimizer:
-    """Create the optimizer of a job's replicated state."""
-    return Optimizer(spec.optimizer, spec.parameters, spec.steps, spec.max_grad_norm, threads)
+
+def build(spec: EngineSpec, shapes: Shapes, threads: int = 1) -> Optimizer:
+    """Create the optimizer of a job's replicated state, given the `shapes` of the job's parameters by name."""
+    return Optimizer(spec.optimizer, spec.parameters, spec.steps, spec.max_grad_norm, threads, shapes)
 
 
 def norm(vector: Vector) -> float:
@@ -97,7 +114,7 @@ def canonicalize(vector: Vector) -> None:
         vector[np.isnan(vector)] = np.nan
 
 
-def unflatten(vector: Vector, shapes: Mapping[str, tuple[int, ...]], prefix: str = "") -> dict[str, Vector]:
+def unflatten(vector: Vector, shapes: Shapes, prefix: str = "") -> dict[str, Vector]:
     """Return consecutive parts of a flat vector as views with the given shapes. `prefix` is put before each name."""
     views = {}
     start = 0

@@ -1,0 +1,67 @@
+"""Muon matches `torch.optim.Muon` on the matrices of adapters, and AdamW on all other parameters."""
+
+import numpy as np
+import pytest
+import torch
+from blake3 import blake3
+
+from hydra_node.compute.optim import muon
+from hydra_node.compute.optim.optimizers import Optimizer, unflatten
+from hydra_node.compute.spec import AdamWSpec, MuonSpec
+
+SHAPES = {"q.lora_A.weight": (8, 96), "head.weight": (8, 96), "q.lora_B.weight": (128, 8), "head.bias": (8,)}
+ADAPTERS = [name for name in SHAPES if "lora" in name]
+SIZE = 2 * 8 * 96 + 128 * 8 + 8
+SETTINGS = {"lr": 1e-2, "weight_decay": 0.1, "beta1": 0.8}
+
+
+def vectors(count: int) -> np.ndarray:
+    """Return numbers that no math library has rounded."""
+    return np.random.default_rng(2).integers(-1000, 1000, (count, SIZE)).astype(np.float32) / np.float32(1000)
+
+
+def train(settings: AdamWSpec, threads: int = 1) -> np.ndarray:
+    parameters, *gradients = vectors(6)
+    optimizer = Optimizer(settings, SIZE, steps=5, threads=threads, shapes=SHAPES)
+    for step, gradient in enumerate(gradients):
+        optimizer.update(step, parameters, gradient)
+    return parameters
+
+
+def test_adapters_follow_torch_and_other_parameters_follow_adamw() -> None:
+    start, *gradients = (unflatten(each, SHAPES) for each in vectors(6))
+    theirs = {name: torch.nn.Parameter(torch.tensor(start[name])) for name in ADAPTERS}
+    reference = torch.optim.Muon(theirs.values(), 1e-2, 0.1, momentum=0.8, adjust_lr_fn="match_rms_adamw")
+    for gradient in gradients:
+        for name, parameter in theirs.items():
+            parameter.grad = torch.tensor(gradient[name])
+        reference.step()
+
+    ours, adamw = (unflatten(train(kind(**SETTINGS)), SHAPES) for kind in (MuonSpec, AdamWSpec))
+    for name in SHAPES:
+        if name in ADAPTERS:
+            expected = theirs[name].detach().numpy()
+            # torch iterates in bfloat16.
+            assert np.linalg.norm(ours[name] - expected) < 0.05 * np.linalg.norm(expected - start[name])
+        else:
+            assert np.array_equal(ours[name], adamw[name])
+
+
+@pytest.mark.parametrize("threads", [1, 3])
+def test_every_machine_computes_the_same_bits(threads: int) -> None:
+    assert blake3(train(MuonSpec(**SETTINGS), threads).tobytes()).hexdigest()[:16] == "8e77a63078711144"
+
+
+@pytest.mark.parametrize("scale", [0.0, 1e-30, 1.0, 3e38])
+@pytest.mark.parametrize("rank", [1, 16])
+def test_no_gradient_makes_an_update_larger_than_usual(scale: float, rank: int) -> None:
+    """A matrix of rank 1 has a singular Gram matrix, whose rounding errors the iterations could amplify."""
+    random = np.random.default_rng(0)
+    matrix = random.normal(size=(16, rank)) @ random.normal(size=(rank, 384))
+    update = muon.orthogonalize((scale * matrix / np.abs(matrix).max()).astype(np.float32))
+    assert np.sqrt(np.mean(update**2)) <= (0.25 if scale else 0)
+
+
+@pytest.mark.parametrize("shape", [(65, 4096), (2, 8), (16, 96, 3)])
+def test_a_stranger_cannot_make_validators_orthogonalize_large_or_tiny_matrices(shape: tuple[int, ...]) -> None:
+    assert not muon.applies_to("q.lora_A.weight", shape)
