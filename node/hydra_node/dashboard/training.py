@@ -22,7 +22,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.curves import SCALE, StepMetrics, extend
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
-from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.jobs.pace import clock_of, describe_best_effort
 from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.settlements import SettlementDocument
@@ -75,6 +75,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
             "error": loaded.error,
             "settled": min(max(0, final.steps), terms.steps),
             "rate": spec and spec.audit_rate,
+            "best_effort": spec and describe_best_effort(spec, view.chain_id, audited),
             "false_steps": audited.false_steps[-MAX_FALSE_STEPS:],
             "trainers": _trainers(view, number, head, audited),
         },

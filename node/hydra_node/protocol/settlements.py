@@ -73,6 +73,8 @@ class SettlementDocument(msgspec.Struct, frozen=True):
         model: CID of the parameters after the paid steps. Only a closing round names it.
         false_steps: The paid steps that an accusation has proved false. The model includes their updates.
         losses: What the trainers signed as their losses.
+        replayed_steps: How many of the paid steps the validator of a hosted network reports to have replayed in full.
+            None before the closing round, on other chains, and at the audit rates 0 and 1.
     """
 
     leaves: list[Any]
@@ -82,6 +84,7 @@ class SettlementDocument(msgspec.Struct, frozen=True):
     model: str = ""
     false_steps: tuple[int, ...] = ()
     losses: Curve = ()
+    replayed_steps: int | None = None
 
     def statement(self, account: str) -> TrainerStatement:
         return next((each for each in self.trainers if each.account == account.lower()), TrainerStatement(account))

@@ -14,18 +14,25 @@ never run further ahead of the expected replays than a part of a backlog.
 `Sampling` draws the replays from the signed record and the member's secret. It serves two purposes. For *deterrence*,
 each contribution is drawn with a probability that follows its pay, and one honest member suffices. For *coverage*,
 whole steps with their sums are drawn, and the members share that work.
+
+None of this applies to the *best-effort* audits of a hosted network (`pace.is_best_effort`), where certificates wait
+for no replay. The validator replays one whole step after another. Of the steps that arrive during a replay, it keeps
+only the one with the lowest secret rank, the *candidate*, and replays that one next. If n steps arrive, each has the
+chance 1/n, whatever its position and its size. The obvious rules fail: a queue that drops steps when it is full, or a
+validator that takes the newest step, would let a trainer work out from the clock which steps are safe to falsify.
+Whole steps are drawn because they include every trainer in proportion to its work, and because only they check sums.
 """
 
 import hmac
 import math
 from collections import Counter, deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs import deterrence, estimate
+from hydra_node.protocol.jobs import deterrence, estimate, pace
 from hydra_validator.audit.timing import AuditTiming
 
 
@@ -77,6 +84,10 @@ class Sampling:
         step_rate = deterrence.covered_steps(self.spec, self.tickets_share) / self.spec.steps
         return deterring + step_rate * sum(work.samples.values())
 
+    def rank(self, record: bytes) -> float:
+        """Return the secret rank of the step with this record digest. Best-effort audits prefer the lowest."""
+        return self._uniform(b"rank" + record)
+
     def _contribution_rate(self, samples: int) -> float:
         if self.spec.audit_rate in {0, 1}:  # nothing is replayed, or everything is anyway
             return 0.0
@@ -123,12 +134,15 @@ class Backlog:
     Attributes:
         replays: The unfinished replays, in the order in which they were drawn.
         is_judging: Set while the member replays an accusation, which may yet stop a cheat.
+        is_best_effort: Whether a drawn step can lose its place to a later one, until its replay begins.
     """
 
     def __init__(self, sampling: Sampling, timing: AuditTiming) -> None:
         self.sampling = sampling
         self.replays: list[Replay] = []
         self.is_judging = False
+        self.is_best_effort = pace.is_best_effort(sampling.spec, timing.clock)
+        self._candidate: Replay | None = None
         self._timing = timing
         self._replays_first = sampling.spec.audit_rate == 1
         self._exposure_limit = int(deterrence.EXPOSURE_SHARE * deterrence.penalty(sampling.terms.stake))
@@ -140,12 +154,31 @@ class Backlog:
 
     # The queue
 
+    def draw(self, work: StepWork) -> list[Replay]:
+        """Return what to replay of a step. Pass the result to `admit` once the step has passed its checks."""
+        if not self.is_best_effort:
+            return self.sampling.draw(work)
+        if self._candidate and self.sampling.rank(self._candidate.record) < self.sampling.rank(work.record):
+            return []
+        return [Replay(work.step, work.record, None, sum(work.samples.values()))]
+
+    def admit(self, replays: Sequence[Replay]) -> None:
+        """Queue the result of `draw` for a new step. In a best-effort audit, the step replaces the candidate."""
+        if self.is_best_effort and replays:
+            self.replays = [each for each in self.replays if each != self._candidate]
+            self._candidate = replays[0]
+        self.add(replays)
+
     def add(self, replays: Iterable[Replay]) -> None:
+        """Queue replays that no later step may replace, such as one that has crashed."""
         self.replays.extend(replays)
 
     def next_replay(self) -> Replay | None:
         """Return what to work on. Contributions come first, because a cheat earns for as long as they wait."""
-        return min(self.replays, key=lambda replay: replay.peer is None, default=None)
+        replay = min(self.replays, key=lambda replay: replay.peer is None, default=None)
+        if replay == self._candidate:  # its replay begins, so later steps compete for the next turn
+            self._candidate = None
+        return replay
 
     def finish(self, replay: Replay, culprits: Collection[str] = ()) -> None:
         """Remove a replay, and all contributions of its culprits, who have only one stake to lose."""
@@ -166,9 +199,9 @@ class Backlog:
     # Exposure
 
     def on_checked(self, work: StepWork, now: float) -> None:
-        """Note the next step, after `add` has received its draws."""
+        """Note the next step, after `admit` has received its draws."""
         timing = self._timing
-        if not self.sampling.spec.audit_rate:
+        if self.is_best_effort or not self.sampling.spec.audit_rate:
             return
         queued = max(0.0, self._expected_idle_at - now)
         self._expected_idle_at = (

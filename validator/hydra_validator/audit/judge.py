@@ -49,6 +49,7 @@ class TrainingJudge(Judge):
         super().__init__(services, job_id)
         self._watch = services.watch
         self._client = services.watch.client
+        self._clock = pace.clock_of(self._client.deployment.chain_id)
         self._bench: Workbench | None = None
         self._report = partial(services.report_job, job_id)
         self._round: TrainingRound | None = None
@@ -89,8 +90,7 @@ class TrainingJudge(Judge):
         if not self._samples_per_s:  # another process has accepted the job
             self._samples_per_s = await bench.compute("the model", partial(sandboxed.measure, bench.setting))
         job = job_state(self._client.history, self.job_id)
-        clock = pace.clock_of(self._client.deployment.chain_id)
-        timing = AuditTiming(bench.spec, bench.terms, clock, job.duration, job.window, self._samples_per_s)
+        timing = AuditTiming(bench.spec, bench.terms, self._clock, job.duration, job.window, self._samples_per_s)
         # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.
         secret = self.services.host.identity.sign(bench.protocol.encode(), domain="audit-sampling")
         self._member = CommitteeMember(bench, Sampling(bench.spec, bench.terms, self._tickets_share(), secret), timing)
@@ -122,6 +122,9 @@ class TrainingJudge(Judge):
     async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
         round_ = await self._round_of(opened)
         await race(round_.gather(), self._watch.until_time(deadline))
+        if opened.closing and pace.is_best_effort((await self._load()).spec, self._clock):
+            await race(self._watch.until(self.has_finished), self._watch.until_time(deadline))
+            return round_.holdings(await round_.count_replayed()).encode()
         return round_.holdings().encode()
 
     async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:

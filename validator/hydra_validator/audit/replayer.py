@@ -5,7 +5,7 @@ replays have passed or its accusation is decided, so a member that is killed los
 """
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -78,16 +78,19 @@ class Replayer:
 
     def draw(self, work: StepWork) -> list[Replay]:
         """Return the replays of a step, unless they are already in hand. Save its file, and then call `add`."""
-        return [] if work.record in self._needed_records() else self._backlog.sampling.draw(work)
+        return [] if work.record in self._needed_records() else self._backlog.draw(work)
 
-    def add(self, replays: Collection[Replay]) -> None:
-        self._backlog.add(replays)
+    def add(self, replays: Sequence[Replay]) -> None:
+        """Queue the replays of a saved step, and delete the file of any step that they replace."""
+        needed = self._needed_records()
+        self._backlog.admit(replays)
+        self._delete_unneeded(needed)
         self._has_work.set()
 
     async def restore(self) -> None:
         """Take up the steps that an earlier process has saved."""
         for work in await asyncio.to_thread(self._read_saved):
-            self.add(self.draw(work))
+            self._backlog.add(self.draw(work))  # any of them may have crashed that process, or have been found false
 
     async def run(self) -> None:
         """Work until canceled."""
@@ -113,6 +116,8 @@ class Replayer:
             refuted = progress.refuted
             if refuted is not None:  # before `finish`, which lets this member sign for the step
                 self.accuse(replay.step, replay.record, refuted)
+            if self._backlog.is_best_effort:
+                bench.replayed_marker(replay.record).touch()
             self._backlog.finish(replay, refuted.culprits if refuted else ())
             self._delete_unneeded(needed)
             whole = replay.peer is None
@@ -134,10 +139,10 @@ class Replayer:
             try:
                 # Loading the model in advance keeps the first finding from being late.
                 await self._bench.compute("the model", partial(sandboxed.load_model, self._bench.setting))
-                await self._has_work.wait()
                 while await self.replay_next():
                     pass
                 self._has_work.clear()
+                await self._has_work.wait()
             except HydraError as error:
                 self._bench.report(Notice(str(error)))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)

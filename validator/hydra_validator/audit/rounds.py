@@ -80,8 +80,14 @@ class TrainingRound:
             if isinstance(error, BaseException):
                 self._bench.report(Notice(f"could not check an input: {error}"))
 
-    def holdings(self) -> Holdings:
-        """Return this validator's report."""
+    async def count_replayed(self) -> int:
+        """Return how many certified steps a best-effort audit has replayed. A dropped step does not count."""
+        segments = [await self.segment(index) for index in range(len(self.head.certifications))]
+        certified = (record for segment in segments if segment for record in segment.records)
+        return sum(self._bench.replayed_marker(record).exists() for record in certified)
+
+    def holdings(self, replayed: int | None = None) -> Holdings:
+        """Return this validator's report. `replayed` is the result of `count_replayed`, where that applies."""
         segments = 0
         while self._segments.get(self.previous.segments + segments) is not None:
             segments += 1
@@ -90,7 +96,7 @@ class TrainingRound:
             segments = len(self.certifications)  # this machine's own failure must not cut anybody's pay
         numbers = [accused.number for accused in sorted(self.accusations, key=self._bench.rank)]
         findings = {number: self._findings[number] for number in numbers if number in self._findings}
-        return Holdings(segments, findings, frozenset(self._undelivered - findings.keys()), self._model)
+        return Holdings(segments, findings, frozenset(self._undelivered - findings.keys()), self._model, replayed)
 
     async def _gather_state(self) -> None:
         await self.keep_state()
@@ -185,6 +191,7 @@ class TrainingRound:
             judgments={},
             false_steps=[],
             model="",
+            replayed_steps=vote.replayed_steps(),
         )
 
     def _names_model(self, vote: Reports) -> bool:

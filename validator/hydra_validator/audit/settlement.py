@@ -51,6 +51,7 @@ class RoundInputs:
         false_steps: The accused steps that are false and certified.
         model: The CID of the model at the head, if the round names one.
         slashed: The wallets that earlier rounds have slashed.
+        replayed_steps: The number of certified steps that a best-effort audit has replayed, if the vote reports one.
     """
 
     job_id: int
@@ -64,6 +65,7 @@ class RoundInputs:
     false_steps: Sequence[int]
     model: str
     slashed: frozenset[str] = frozenset()
+    replayed_steps: int | None = None
 
 
 def rewards(inputs: RoundInputs) -> dict[str, int]:
@@ -101,6 +103,7 @@ def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
         model="" if inputs.is_cut_short else inputs.model or previous.model,
         false_steps=tuple(sorted({*previous.false_steps, *inputs.false_steps})[:MAX_FALSE_STEPS]),
         losses=curves.extend(previous.losses, metrics, inputs.steps),
+        replayed_steps=inputs.replayed_steps,
     )
     block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
     cid = str(Cid.of(Multicodec.DAG_CBOR, block))
@@ -175,13 +178,14 @@ class JudgedAccusation(msgspec.Struct, frozen=True, array_like=True):
     is_certified: bool = False
 
 
-class _Encoded(msgspec.Struct, array_like=True):
+class _Encoded(msgspec.Struct, array_like=True, omit_defaults=True):
     """`Holdings` on chain, with pairs, because a canonical map has only text as keys."""
 
     segments: int
     findings: list[tuple[int, JudgedAccusation]]
     undelivered: frozenset[int]
     model: str | None
+    replayed_steps: int | None = None
 
 
 class Holdings(msgspec.Struct, frozen=True):
@@ -192,16 +196,18 @@ class Holdings(msgspec.Struct, frozen=True):
         findings: The voter's judgment of each accusation, by the accusation's number.
         undelivered: The accusations whose file was withheld. Never one that has failed in this voter's sandbox.
         model: None without the state at the round's head. Otherwise the model's CID, or "" in an interim round.
+        replayed_steps: How many certified steps the voter has replayed. None except at the end of a best-effort audit.
     """
 
     segments: int = 0
     findings: dict[int, JudgedAccusation] = {}
     undelivered: frozenset[int] = frozenset()
     model: str | None = None
+    replayed_steps: int | None = None
 
     def encode(self) -> bytes:
         """Return the report, without its last findings if the contract would refuse it with them."""
-        report = _Encoded(self.segments, list(self.findings.items()), self.undelivered, self.model)
+        report = _Encoded(self.segments, list(self.findings.items()), self.undelivered, self.model, self.replayed_steps)
         while True:
             data = msgspec.msgpack.encode(report, order="deterministic")
             if len(data) <= MAX_REPORT_BYTES:
@@ -215,7 +221,7 @@ class Holdings(msgspec.Struct, frozen=True):
             report = decode_canonical(data, _Encoded)
         except InvalidEvidenceError:
             return None
-        return Holdings(report.segments, dict(report.findings), report.undelivered, report.model)
+        return Holdings(report.segments, dict(report.findings), report.undelivered, report.model, report.replayed_steps)
 
     def upholds(self, number: int) -> bool:
         """Return whether this voter has found that an accusation convicts somebody."""
@@ -272,6 +278,10 @@ class Reports:
     def model(self) -> str | None:
         """Return the model that a quorum has reported, if any."""
         return self._agreed(lambda held: held.model)
+
+    def replayed_steps(self) -> int | None:
+        """Return the number of replayed steps that a quorum has reported, if any."""
+        return self._agreed(lambda held: held.replayed_steps)
 
     def _has_segment(self, index: int) -> bool:
         return not self._has_quorum(lambda held: held.segments <= index)

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -211,6 +212,10 @@ class Workbench:
     def is_judging(self) -> bool:
         """Whether an accusation's evidence has arrived and awaits its replay, unless that `is_postponed`."""
         return not all(map(self.is_postponed, self._awaiting_replay))
+
+    def replayed_marker(self, record: bytes) -> Path:
+        """Return the empty file that exists once a best-effort audit has replayed the step with this record digest."""
+        return self.journal.folder.with_name(f"replayed-{record.hex()}")
 
     async def _run(self, subject: str, call: partial[T], sandbox: Sandbox, limits: CallLimits) -> T:
         if not self._has_inputs:

@@ -69,6 +69,8 @@ def _print_job(output: Output, status: JobStatus, currency: Currency) -> None:
     fields: dict[str, Any] = {"title": None, **output.status_fields(status)}
     del fields["spec"], fields["pay"]
     fields |= _spec_fields(spec) if spec else {"spec": UNAVAILABLE}
+    if status.audits:  # the rate's value plays no part
+        del fields["audit_rate"]
     if output.as_json:
         output.event("job", **fields, pay=status.pay)
         return

@@ -132,7 +132,7 @@ function certification(auditRate) {
   return `Certified: signatures checked. Validators are paid to replay a secret ${percent(auditRate)} of the steps.`;
 }
 
-function audits({ final, error, false_steps: falseSteps, trainers, settled, rate }) {
+function audits({ final, error, false_steps: falseSteps, trainers, settled, rate, best_effort: bestEffort }) {
   const line = (text, kind) => h("div", { class: kind }, text);
   const conduct = (who) => {
     if (who.offense) return line(`It ${who.offense}`, "bad");
@@ -154,7 +154,7 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
     error && nothing(`The latest result is unavailable: ${error}`),
     falseSteps.length > 0 && h("p", { class: "bad" }, warning),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
-    rate !== null && nothing(certification(rate)),
+    rate !== null && nothing(bestEffort || certification(rate)),
     nothing(`Pay is settled for ${count(settled)} steps.`),
   );
 }

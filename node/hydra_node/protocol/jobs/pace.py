@@ -12,6 +12,7 @@ from hydra_node.chain.contracts.poller import PUBLIC_INTERVALS
 from hydra_node.chain.finality import HOSTED_CHAIN, LOCAL_CHAINS
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.protocol.jobs import deterrence
+from hydra_node.protocol.settlements import SettlementDocument
 
 MIN_SEGMENTS = 10
 """The fewest segments of a job that has enough steps. Trainers work two ahead, so at most a fifth is uncertified."""
@@ -78,6 +79,28 @@ def clock_of(chain_id: int) -> Clock:
     if chain_id == HOSTED_CHAIN:
         return HOSTED_CLOCK
     return DEVNET_CLOCK if chain_id in LOCAL_CHAINS else PUBLIC_CLOCK
+
+
+def is_best_effort(spec: TrainingSpec, clock: Clock) -> bool:
+    """Return whether a job's validator replays as many steps as it has time for, and never makes trainers wait.
+
+    That holds on a hosted network, for every audit rate other than 0 and 1. The rate's value then plays no part.
+    A crowd would otherwise wait for the host's one machine, to protect credits that cost nothing.
+    """
+    return clock == HOSTED_CLOCK and 0 < spec.audit_rate < 1
+
+
+def describe_best_effort(spec: TrainingSpec, chain_id: int, result: SettlementDocument | None = None) -> str:
+    """Say how much of a job a host's validator replays, or has replayed according to the job's latest `result`.
+
+    The text is empty unless `is_best_effort` holds for the job.
+    """
+    if not is_best_effort(spec, clock_of(chain_id)):
+        return ""
+    replays = "replays as many steps as it has time for, and reports their share when the job ends"
+    if result and result.steps and result.replayed_steps is not None:
+        replays = f"replayed {result.replayed_steps / result.steps:.1%} of the certified steps in full"
+    return f"The host's validator {replays}. That does not exclude a false step, or ensure that cheating loses credits."
 
 
 def application_seconds(spec: TrainingSpec, clock: Clock, duration: int) -> float:

@@ -12,6 +12,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
@@ -34,6 +35,7 @@ class JobStatus(EscrowStatus):
         waiting: The wallets that wait for a seat. They need not be online.
         spec: What is trained and how, or None if no peer provides it.
         pay: Each trainer's `account` and `samples` in the latest final round, with an `explanation`.
+        audits: A text on how much a host's validator replays or has replayed. None if the audit rate decides that.
     """
 
     rate_per_sample_wei: int
@@ -53,18 +55,13 @@ class JobStatus(EscrowStatus):
     waiting: list[str]
     spec: TrainingSpec | None
     pay: list[dict[str, object]]
+    audits: str | None
 
 
-def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]) -> list[dict[str, object]]:
-    """Return each trainer's pay in the latest settlement."""
+def _latest_result(client: ChainClient, ipfs: IpfsClient, number: int) -> settlements.SettlementDocument:
+    """Return the document of a job's latest final round, or an empty one. Raises HydraError if it cannot be read."""
     rounds = settlements.settled_rounds(client.history, number)
-    if not rounds:
-        return []
-    try:
-        document = settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT)
-    except HydraError as error:
-        return [{"account": account.lower(), "explanation": str(error)} for account in trainers]
-    return [each.summary() | {"explanation": each.explain()} for each in document.trainers]
+    return settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT) if rounds else settlements.SettlementDocument([])
 
 
 def job_status(session: Session, number: int) -> JobStatus:
@@ -78,12 +75,18 @@ def job_status(session: Session, number: int) -> JobStatus:
     trainers = list(enrollment_of(client, number).seated_in)
     occupancy = occupancy_of(client, number)
 
-    async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]]]:
+    async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]], str]:
         async with WalletNode(session).ephemeral(client) as host:
             spec = await fetch_spec(client, host.ipfs, number)
-            return spec, await asyncio.to_thread(_pay, client, host.ipfs, number, trainers)
+            try:
+                result = await asyncio.to_thread(_latest_result, client, host.ipfs, number)
+                pay = [each.summary() | {"explanation": each.explain()} for each in result.trainers]
+            except HydraError as error:
+                result = None
+                pay = [{"account": account.lower(), "explanation": str(error)} for account in trainers]
+            return spec, pay, describe_best_effort(spec, client.deployment.chain_id, result) if spec else ""
 
-    spec, pay = session.run(fetch)
+    spec, pay, audits = session.run(fetch)
     return JobStatus(
         **escrow,
         rate_per_sample_wei=terms.rate_per_sample,
@@ -103,4 +106,5 @@ def job_status(session: Session, number: int) -> JobStatus:
         waiting=list(occupancy.waiting),
         spec=spec,
         pay=pay,
+        audits=audits or None,
     )

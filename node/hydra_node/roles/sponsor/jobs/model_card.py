@@ -83,12 +83,14 @@ def _describe_columns(recipe: NetworkRecipe, role: columns.Role) -> str:
     return "; ".join(f"{column.name!r}, {column.describe()}" for column in columns.with_role(recipe.columns, role))
 
 
-def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
-    """Say how much of the certified work an honest committee has replayed."""
+def describe_coverage(audit_rate: float, certifications: Sequence[Certification], best_effort: str = "") -> str:
+    """Say how much of the certified work an honest committee has replayed. See `TrainedModel` for `best_effort`."""
     if not certifications:
         return "No step was certified."
     fewest = min(each.signers for each in certifications)
     certified = f"Each step was certified by at least {pluralize(fewest, 'validator')}."
+    if best_effort:
+        return f"{certified} {best_effort}"
     if audit_rate == 0:
         return f"{certified} They checked its signatures, and replayed nothing."
     if audit_rate == 1:
@@ -105,7 +107,7 @@ def _describe_verification(trained: TrainedModel) -> str:
     command = f"hydra-node job verify {trained.job_id}"
     paragraphs = [
         CARD_WORDING[trained.assurance],
-        describe_coverage(trained.spec.audit_rate, trained.certifications),
+        describe_coverage(trained.spec.audit_rate, trained.certifications, trained.best_effort),
         "All of this concerns only this job's steps, and not any model or earlier job from which it started.",
         *(f"**Warning:** {warning}." for warning in trained.warnings),
         f"To replay all of it on any machine, while a peer has the job's records, run `{command}`.",

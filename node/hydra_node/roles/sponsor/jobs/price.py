@@ -11,7 +11,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice
 from hydra_node.protocol.jobs import deterrence, estimate, pricing
 from hydra_node.protocol.jobs.estimate import ResourceEstimate
-from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.jobs.pace import clock_of, is_best_effort
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.terms import (
     BOND_DIVISOR,
@@ -110,8 +110,9 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
 
     clock = clock_of(market.chain_id)
     certifying = estimate.certification_seconds(spec, terms, clock)
+    pacing = None if is_best_effort(spec, clock) else terms  # without terms, an estimate leaves out the audits
     needs, seated_needs = (
-        estimate.estimate(each, terms, samples_per_s, plan.input_bytes, market.validators).no_faster_than(certifying)
+        estimate.estimate(each, pacing, samples_per_s, plan.input_bytes, market.validators).no_faster_than(certifying)
         for each in (spec, estimate.fully_seated(spec))
     )
     audit_seconds = estimate.audit_window(spec, samples_per_s, plan.input_bytes)

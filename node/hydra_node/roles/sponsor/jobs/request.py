@@ -35,7 +35,8 @@ class PaymentOptions(Options):
     """Stake per trainer, lost for cheating. Default: at least 100 tokens (testnet: 10), and up to four hours of a
     trainer's pay if that makes the audits cheaper."""
     audit_rate: Annotated[float | None, Meta(ge=0, le=1)] = None
-    """Fraction of the steps that the committee replays in full. Default: 0.05."""
+    """Fraction of the steps that the committee replays in full. Default: 0.05. On a hosted network, any rate other
+    than 0 and 1 means as many steps as the validator has time for."""
     window: Annotated[int | None, Meta(ge=1)] = None
     """Seconds per phase of the validators' vote. Default: by the job's size."""
     duration: Annotated[int | None, Meta(ge=1)] = None

@@ -20,6 +20,7 @@ from hydra_node.events import Listener, Notice, Plan
 from hydra_node.models import phones, sample_text
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, fully_seated, relay_seconds
+from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
@@ -65,6 +66,8 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     lines = _describe_training(request, plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, price.needs, price.seated_needs)
     lines |= _describe_terms(plan.spec, price, client.currency)
+    if best_effort := describe_best_effort(plan.spec, client.deployment.chain_id):
+        lines |= {"audits": best_effort, "checking": "", "decline": ""}  # these assume a fixed amount of replays
     if _may_stop_early(request, plan):
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
         lines["stopping"] = (
@@ -80,7 +83,7 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
         cost_wei=price.cost,
         stake_wei=price.terms.stake,
         fee_wei=price.offer.validator_fee,
-        audit_overhead=price.overhead,
+        audit_overhead=None if best_effort else price.overhead,
         window_seconds=price.offer.window,
         duration_seconds=price.offer.duration,
         retention_days=RETENTION_DAYS,

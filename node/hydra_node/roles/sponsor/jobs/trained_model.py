@@ -26,6 +26,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import NoModelError, audit_warnings, checkpoint_limit, load_spec, pin_model
+from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.roles.sponsor.jobs.assurance import Assurance
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve
@@ -52,6 +53,7 @@ class TrainedModel(NamedTuple):
         step: The number of optimizer steps that led to it.
         is_final: Whether nobody can contest these steps any more.
         curve: What this machine has measured of the run.
+        best_effort: A text on how much a host's validator has replayed. Empty if the job's audit rate decides that.
     """
 
     job_id: int | None
@@ -64,6 +66,7 @@ class TrainedModel(NamedTuple):
     step: int = 0
     is_final: bool = True
     curve: ValidationCurve = ValidationCurve()
+    best_effort: str = ""
 
     @property
     def is_own(self) -> bool:
@@ -171,12 +174,14 @@ def _with_audit(client: ChainClient, ipfs: IpfsClient, job_id: int, trained: Tra
         accusations = len(history.find(Accused, job_id=job_id))
         if accusations:
             warnings += (f"it may include false work, since the job has {pluralize(accusations, 'accusation')}",)
+        result = None
         is_replayed = False
     for warning in warnings:
         _log.warning("job %d: %s", job_id, warning)
     (opened,) = history.find(TrainingOpened, job_id=job_id)
     is_hosted = client.rpc.host_key is not None
     assurance = Assurance.of(is_fully_replayed=is_replayed, names_trainers=bool(opened.trainers), is_hosted=is_hosted)
+    trained = trained._replace(best_effort=describe_best_effort(spec, client.deployment.chain_id, result))
     return trained._replace(warnings=warnings, certifications=head.certifications, assurance=assurance)
 
 
