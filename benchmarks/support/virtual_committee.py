@@ -2,6 +2,8 @@
 
 Nothing is computed: a sample takes a fixed time, on one core for each machine. Steps reach validators at once, and a
 transaction takes half of the clock's `accuse_seconds` to be mined and seen.
+
+The clock in a simulation's `timing` chooses the rule. Pass `pace.HOSTED_CLOCK` and one validator for a hosted network.
 """
 
 import math
@@ -63,6 +65,7 @@ class Simulation:
         cheating: Against a cheat, only the member with the fewest tickets draws, and the others form a quorum.
         waited: The seconds for which trainers waited for a certificate.
         trained_at: When they committed their latest step.
+        certified_at: When the latest certificate was mined. `now` also includes the replays that follow it.
         found: The step in which the cheat was found.
         committed_at: When each step was committed.
     """
@@ -78,6 +81,7 @@ class Simulation:
     now: float = 0.0
     waited: float = 0.0
     trained_at: float = 0.0
+    certified_at: float = 0.0
     found: int | None = None
     committed_at: dict[int, float] = field(default_factory=dict)
     _step_ends_at: float | None = None
@@ -100,6 +104,12 @@ class Simulation:
     @property
     def replayed_samples(self) -> int:
         return sum(member.replayed.total() for member in self.members)
+
+    @property
+    def replayed_steps(self) -> set[int]:
+        """The steps that some validator has replayed in full, which is what a hosted job's model card counts."""
+        replayed = (each for member in self.members for each in member.replayed.items())
+        return {replay.step for replay, samples in replayed if replay.peer is None and samples == replay.samples}
 
     @property
     def overhead(self) -> float:
@@ -171,7 +181,7 @@ class Simulation:
         member.certifier.on_trainers(_TRAINING, self.now)
         while member.checked < len(self.steps) and member.certifier.may_check(member.checked):
             work = self.steps[member.checked]
-            member.backlog.add([] if member.is_lazy else member.backlog.sampling.draw(work))
+            member.backlog.admit([] if member.is_lazy else member.backlog.draw(work))
             member.certifier.on_checked(work, b"state", self.now)
             member.checked += 1
             member.busy_until = max(member.busy_until, self.now) + self._apply_seconds
@@ -185,6 +195,8 @@ class Simulation:
                 if self.cheating is not Cheating.NONE and done.peer in {CHEAT, None} and self.found is None:
                     self.found = done.step
                     self._accused_at = member.busy_until + self.timing.accusation_seconds
+                    if member.tickets >= QUORUM:  # a host's validator needs nobody else to stop the certificates
+                        member.certifier.on_convicted([CHEAT])
             replay = member.running = member.backlog.next_replay()
             if replay is None:
                 return
@@ -199,6 +211,7 @@ class Simulation:
             position = self._in_flight[1]
             certification = Certification(1, self.head.step, Certificate(*position, ""), 0)
             self.head = Head(self.head.restarts, (*self.head.certifications, certification), position.record)
+            self.certified_at = self.now
             self._in_flight = None
 
     def _propose(self) -> None:
