@@ -8,7 +8,7 @@ from benchmarks.support.virtual_committee import Simulation
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.devnet.chains import CHAIN_ID
 from hydra_node.protocol.jobs import estimate, pace, pricing
-from hydra_node.roles.sponsor.jobs.links import Links
+from hydra_node.roles.sponsor.jobs.crowd import Crowd
 from hydra_node.roles.sponsor.jobs.price import DEVNET_REWARD
 from hydra_validator.audit.timing import AuditTiming
 
@@ -29,7 +29,7 @@ def together(spec: TrainingSpec, samples_per_s: float, costs: Sequence[StepCost]
     computing = statistics.fmean(max(cost.contributions) for cost in costs) / CPU_LIMIT
     applying = spec.parameters / estimate.PARAMETERS_PER_SECOND / CPU_LIMIT
     exchange = max(
-        Links("home").exchange_seconds(spec.replace(min_link_speed=int(UPLINK_SPEED)), trainers),
+        Crowd("home", samples_per_s).exchange_seconds(spec.replace(min_link_speed=int(UPLINK_SPEED)), trainers),
         estimate.LATENCY_SECONDS + estimate.relay_seconds(spec, trainers),  # faster homes get no faster relay
     )
     replaying = statistics.fmean(sum(cost.contributions) for cost in costs)

@@ -22,7 +22,7 @@ from hydra_node.compute import spec as specs
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, norm
 from hydra_node.models import hyperparameters, options
-from hydra_node.roles.sponsor.jobs.links import Links
+from hydra_node.roles.sponsor.jobs.crowd import Crowd
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
 
 SAMPLES_PER_SECOND = 1000
@@ -72,7 +72,7 @@ class Job:
             audit_rate=DEFAULT_AUDIT_RATE,
             **fields,
         )
-        planned = Links("home").adapt(draft, SAMPLES_PER_SECOND)
+        planned = Crowd("home", SAMPLES_PER_SECOND).plan(draft, self.task.defaults, chosen, overrides={})
         return planned if self.is_clipped else planned.replace(clip=0.0, max_grad_norm=0.0)
 
     @property

@@ -1,6 +1,7 @@
 """The batch policy interface and the analytic policies."""
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import numpy as np
@@ -21,6 +22,9 @@ from hydra_node.batching.water_filling import Batch, water_fill
 
 PAY_DECAY = 0.99  # per step, of a difference in pay
 _FIRST_SHARE = 0.125  # of an equal share
+
+Realize = Callable[[IntArray, BoolArray], IntArray]
+"""Fills the chosen sizes with whole samples, given also who is due for a turn. Returns the work that each one got."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,20 +68,23 @@ class BatchPolicy(WorkerIndexed, ABC):
         workers = self._bounds.present.sum(axis=-1, keepdims=True)
         self.costs.observe(samples, compute, overhead, send, total=self._bounds.batch.total, workers=workers)
 
-    def plan(self, batch: Batch, present: BoolArray) -> IntArray:
+    def plan(self, batch: Batch, present: BoolArray, realize: Realize | None = None) -> IntArray:
         """Choose the local batch sizes of the next step.
 
         Args:
             batch: The samples to divide.
             present: Mask of the available workers. The others return as newcomers.
+            realize: Needed if samples differ in cost. `batch` and the sizes then count units of work; see `packing`.
 
         Returns:
-            Integer sizes that sum to the global batch along the last axis, with zero for absent workers.
+            Integer sizes with zero for absent workers. Without `realize`, they sum to the batch along the last axis.
         """
         self.forget(~present)
         due = self.turns.due(batch.total, present)
         self._bounds = Bounds(batch, present, due.astype(np.float64), self._most(batch, present))
         sizes = self._limit_to_proven(self.choose(self._bounds), self._bounds)
+        if realize:
+            sizes = realize(sizes, due)
         self.turns.record(sizes, due)
         self.surplus = PAY_DECAY * self.surplus + present * (sizes / swarm_mean(sizes, present) - 1)
         return sizes

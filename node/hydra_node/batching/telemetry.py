@@ -11,7 +11,8 @@ class Telemetry:
     """A worker's untrusted report on one step, sent to the leader.
 
     Attributes:
-        samples: Local batch size, including any padding that takes as long as real samples.
+        samples: Local batch size, including any padding that takes as long as real samples. Where samples differ in
+            cost, it is in the units of `packing` instead.
         compute_seconds: Wall time spent on the local batch, including CPU throttling.
         wait_seconds: Time spent waiting for other workers in the previous step.
         overhead_seconds: Time that does not depend on the batch size.

@@ -161,6 +161,7 @@ def draft(
         loss=table_loss if is_table else network_loss,
         dataset=dataset,
         feeds=[Feed(name="input", dtype="float32", shape=shape), label_feed],
+        defaults=defaults,
         schedule=schedule(
             options, defaults, len(ordered.rows), ordered.held_out, count_trainable(module), repeats=ordered.repeats
         ),

@@ -1,6 +1,7 @@
 """From a model and its data to a program: `draft_model`, then `compile_draft`. Both block."""
 
 import math
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -92,7 +93,7 @@ def compile_draft(
     share = drafted.schedule["global_batch"] / options.min_trainers
     if drafted.lengths and not options.browsers:
         # Shapes that only a few trainers can fill would be mostly padding once all seats are taken.
-        share = min(share, 2 * drafted.schedule["global_batch"] / drafted.schedule["seats"])
+        share = min(share, drafted.schedule["global_batch"] / 2, drafted.defaults.batch / 2)
     shapes = _choose_buckets(drafted, options, share)
     with naming_the_architecture(drafted):
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
@@ -108,7 +109,7 @@ def compile_draft(
     for file_name, content in drafted.files.items():
         (folder / file_name).write_bytes(content)
     (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(drafted.recipe))
-    counts = traced.write(folder, plan, drafted.targets_per_sample)
+    counts = traced.write(folder, plan, drafted.targets_per_sample, drafted.lengths)
 
     # Checking the files, and not the trace, also covers what writing them has rounded.
     spec = EngineSpec.make(dataset=str(drafted.dataset), **counts._asdict(), **drafted.schedule)
@@ -129,12 +130,13 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
     if options.browsers:
         overhead = max(overhead, phones.OVERHEAD_TOKENS)
     affordable = buckets.affordable_buckets(drafted.module)
+    lengths = Counter(drafted.lengths)
     chosen = buckets.choose_buckets(
-        drafted.lengths,
+        lengths,
         share,
         overhead=overhead,
         max_buckets=affordable,
-        min_saving=buckets.worthwhile_saving(drafted.module, drafted.lengths, share * drafted.schedule["steps"]),
+        min_saving=buckets.worthwhile_saving(drafted.module, lengths, share * drafted.schedule["steps"]),
         max_rows=1 if drafted.reads_padding else options.micro_batch,
         row_limit=row_limit,
     )
@@ -149,7 +151,7 @@ def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], 
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
     tab_bytes = tab_memory.PHONE_BYTES if options.browsers else math.inf
-    frequencies = buckets.frequencies(shapes, drafted.lengths, share) if drafted.lengths else {}
+    frequencies = buckets.frequencies(shapes, Counter(drafted.lengths), share) if drafted.lengths else {}
     return Budget(options.memory * 1e9, batch_bytes, frequencies, tab_bytes=tab_bytes)
 
 

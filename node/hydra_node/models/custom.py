@@ -83,6 +83,7 @@ def draft(
         loss=stored_loss,
         dataset=dataset,
         feeds=feeds,
+        defaults=FROM_SCRATCH,
         schedule=schedule(options, FROM_SCRATCH, count, ordered.held_out, max(1, count_trainable(module))),
         provenance={"description": type(module).__name__, "data_terms": [DataTerms(license_name)]},
         recipe=ModuleRecipe(tuple(module.state_dict())),

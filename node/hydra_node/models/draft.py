@@ -5,7 +5,7 @@ gradients do not depend on the versions of tokenizers and image codecs, and inva
 """
 
 import contextlib
-from collections import Counter
+from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
@@ -25,6 +25,7 @@ from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.hyperparameters import Defaults
 from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.models.recipe import ModelSize, Recipe, TransformersRecipe
 from hydra_node.models.splitting import Split
@@ -60,9 +61,10 @@ class Draft:
         dataset: CID of the preprocessed samples.
         feeds: The columns of `dataset` that `loss` reads.
         schedule: The spec fields that `hyperparameters.schedule` returns.
+        defaults: The hyperparameters from which `schedule` was made.
         provenance: The fields of the spec's `provenance`.
         recipe: How export rebuilds the model.
-        lengths: The number of samples of each length; empty without sequences.
+        lengths: The length of each sample in `dataset`; empty without sequences.
         reads_padding: Whether the model hears a sample's padding by design, as Whisper does. Each sample is then a
             micro-batch of its own, so that its own length selects its bucket, and its neighbors do not change its loss.
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
@@ -79,9 +81,10 @@ class Draft:
     dataset: Cid
     feeds: Sequence[Feed]
     schedule: Mapping[str, Any]
+    defaults: Defaults
     provenance: Mapping[str, Any]
     recipe: Recipe
-    lengths: Counter[int] = field(default_factory=Counter)
+    lengths: Sequence[int] = ()
     reads_padding: bool = False
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
@@ -115,7 +118,7 @@ def naming_the_architecture(drafted: Draft) -> Iterator[None]:
 
 def store_samples(
     ipfs: IpfsClient, feeds: Sequence[Feed], samples: Iterator[Row], license_name: str
-) -> tuple[Cid, Counter[int]]:
+) -> tuple[Cid, Sequence[int]]:
     """Store at least one sample, and return the `dataset` and the `lengths` of a draft.
 
     A sample has a number, a list or an array for each feed. Further numbers are stored, but not trained on.
@@ -130,12 +133,12 @@ def store_samples(
             dtype = "uint8" if is_bytes else feed.dtype
             columns[feed.name] = Column(feed.name, "array", shape=feed.shape or (1,), dtype=dtype)
     sequences = [feed.name for feed in feeds if feed.is_sequence]
-    lengths = Counter[int]()
+    lengths = array("I")
 
     def rows() -> Iterator[Row]:
         for sample in chain([first], samples):
             if sequences:
-                lengths[max(len(sample[name]) for name in sequences)] += 1
+                lengths.append(max(len(sample[name]) for name in sequences))
             shaped = {feed.name: np.atleast_1d(sample[feed.name]) for feed in feeds}
             yield sample | shaped | {name: np.ravel(sample[name]) for name in sequences}
 

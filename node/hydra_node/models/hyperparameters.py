@@ -1,4 +1,4 @@
-"""The batch size, number of steps and learning rate of a job whose sponsor leaves them open."""
+"""The batch size, number of steps and learning rate with which one machine trains, unless the sponsor sets them."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 from hydra_node.compute.optim import muon
-from hydra_node.compute.spec import MAX_SEATS, EngineSpec
+from hydra_node.compute.spec import EngineSpec
 from hydra_node.models import phones
 from hydra_node.models.options import TrainingOptions, check_overrides
 from hydra_node.models.recipe import Task
@@ -16,8 +16,6 @@ TRAFFIC_TARGET = 8e9
 MIN_STEPS = 50
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
-MIN_SEATS = 4
-"""The smallest swarm in which a trainer can fail while enough remain to bound a false contribution."""
 
 ADAMW = {"name": "adamw"}
 MUON = {"name": "muon", "beta1": 0.8}  # a job has few steps, of which the usual momentum would span too many
@@ -32,7 +30,7 @@ class Defaults:
     `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
     applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
     typical L2 norm of one sample's gradient, where that is known. If there is a `max_lr`, a large batch raises
-    the rate up to that.
+    the rate up to that. `optimizer` has the optimizer's name and any settings that differ from its usual ones.
     """
 
     epochs: float
@@ -150,12 +148,25 @@ def schedule(
         while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= affordable_steps:
             batch *= 2
     steps = options.steps or math.ceil(total / batch)
+    return {
+        **optimizer_fields(options, defaults, batch, steps),
+        # The half keeps `int(samples * validation_split)` from rounding down to one less.
+        "validation_split": (validation + 0.5) / samples if validation else 0.0,
+        "repeats": tuple(repeats),
+        "min_trainers": options.min_trainers,
+        "seed": options.seed,
+        "browsers": options.browsers,
+    }
+
+
+def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, steps: int) -> dict[str, Any]:
+    """Return the fields of an `EngineSpec` for so many `steps` of `batch` samples, with the learning rate for those."""
     lr_for_batch = defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch)
     if defaults.max_lr:
         lr_for_batch = min(lr_for_batch, max(defaults.lr, defaults.max_lr))
     lr_for_steps = defaults.short_job_lr * math.sqrt(min(1, MIN_STEPS / steps))
     lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
-    warmup = _warmup_steps(steps)
+    warmup = min(steps // 10, 500)
     # A leader can leave out all others, and then only this limit bounds its lie. Far above the norm of an honest
     # batch's gradient, it lets one lie outweigh many steps. Below that norm, it slows a short job.
     max_grad_norm = min(1.0, defaults.sample_grad_norm / math.sqrt(batch))
@@ -164,33 +175,7 @@ def schedule(
         "max_grad_norm": max_grad_norm,
         "global_batch": batch,
         "steps": steps,
-        # The half keeps `int(samples * validation_split)` from rounding down to one less.
-        "validation_split": (validation + 0.5) / samples if validation else 0.0,
-        "repeats": tuple(repeats),
-        "min_trainers": options.min_trainers,
-        "seats": _seats_for_batch(batch, defaults, options.min_trainers),
-        "seed": options.seed,
-        "browsers": options.browsers,
     }
-
-
-def limit_batch(spec: Spec, options: TrainingOptions, max_batch: float) -> Spec:
-    """Halve a spec's batch until it is at most `max_batch`, and take more steps at a lower rate instead.
-
-    Every trainer keeps at least one sample, and a job whose `options` set the batch or the steps stays as it is.
-    Halving makes the result insensitive to noise in the measured speed from which `max_batch` follows.
-    """
-    batch = spec.global_batch
-    while batch > max(max_batch, spec.min_trainers):
-        batch = max(batch // 2, spec.min_trainers)
-    if options.batch or options.steps or batch == spec.global_batch:
-        return spec
-    fraction = batch / spec.global_batch
-    steps = math.ceil(spec.steps / fraction)
-    lr = options.lr or float(f"{spec.optimizer.lr * math.sqrt(fraction):.1e}")
-    seats = max(spec.min_trainers, min(spec.seats, MIN_SEATS, batch), int(spec.seats * fraction))
-    optimizer = spec.optimizer.to_dict() | {"lr": lr, "warmup": _warmup_steps(steps)}
-    return spec.make(**spec.to_dict() | {"global_batch": batch, "steps": steps, "seats": seats, "optimizer": optimizer})
 
 
 def _default_samples(defaults: Defaults, batch: int, train: int, repeats: Sequence[int]) -> float:
@@ -205,7 +190,7 @@ def _default_samples(defaults: Defaults, batch: int, train: int, repeats: Sequen
     return max(epochs * effective, draws)  # a shorter job would miss rows of the largest group
 
 
-def apply_overrides(spec: EngineSpec, overrides: Mapping[str, Any]) -> EngineSpec:
+def apply_overrides(spec: Spec, overrides: Mapping[str, Any]) -> Spec:
     """Return a spec with some fields replaced. Those of `optimizer` are replaced one by one.
 
     Raises:
@@ -233,19 +218,6 @@ def _critical_batch(samples: float) -> int:
     """
     exponent = round(math.log2(math.sqrt(samples) / 2))
     return min(1 << max(0, exponent), MAX_DEFAULT_BATCH)
-
-
-def _seats_for_batch(batch: int, defaults: Defaults, min_trainers: int) -> int:
-    """Return how many trainers a batch can feed: MIN_SEATS for a task's usual batch, and more in proportion.
-
-    A smaller share would be mostly padding.
-    """
-    fed = MIN_SEATS * batch // defaults.batch
-    return max(min_trainers, MIN_SEATS, min(fed, MAX_SEATS))
-
-
-def _warmup_steps(steps: int) -> int:
-    return min(steps // 10, 500)
 
 
 def _default_batch(options: TrainingOptions, defaults: Defaults) -> int:

@@ -32,7 +32,9 @@ class TracedProgram(NamedTuple):
         parameters = sum(tensor.size for tensor in self.trainable.values())
         return MemoryPlanner(self.graphs, self.frozen).fastest(parameters, budget)
 
-    def write(self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0) -> Counts:
+    def write(
+        self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0, lengths: Sequence[int] = ()
+    ) -> Counts:
         """Write the program into an existing folder, and return the sizes that the job's spec must state."""
         return write_program(
             folder,
@@ -44,6 +46,7 @@ class TracedProgram(NamedTuple):
             encodings=plan.encodings,
             cache_weights=plan.cache_weights,
             targets_per_sample=targets_per_sample,
+            lengths=lengths,
         )
 
 

@@ -20,6 +20,7 @@ FROZEN_PREFIX = "frozen-"
 
 MAX_MICRO_BATCH = 1024
 MAX_BUCKETS = 32
+MAX_LISTED_SAMPLES = 1 << 20
 NO_SEQUENCES = 0
 """The length of the only bucket of a program whose feeds all have a fixed shape."""
 
@@ -124,6 +125,8 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
         feeds: The dataset columns that the graphs read.
         buckets: The shapes of micro-batches, in ascending order of length.
         targets_per_sample: The constant that divides each sample's loss, such as the mean number of predicted tokens.
+        sample_buckets: For each sample of the dataset, the index of the shortest bucket that holds it. It may be empty,
+            and only helps a leader to give out equal amounts of work. See `SampleCosts`.
     """
 
     parameters: Annotated[tuple[Parameter, ...], Meta(min_length=1, max_length=1 << 16)]
@@ -132,6 +135,7 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
     feeds: Annotated[tuple[Feed, ...], Meta(min_length=1, max_length=64)]
     buckets: Annotated[tuple[Bucket, ...], Meta(min_length=1, max_length=MAX_BUCKETS)]
     targets_per_sample: Annotated[float, Meta(ge=1.0, le=1 << 24)] = 1.0
+    sample_buckets: Annotated[bytes, Meta(max_length=MAX_LISTED_SAMPLES)] = b""
 
     def _validate(self) -> None:
         for group in (self.parameters, self.frozen, self.feeds):
@@ -140,6 +144,8 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
         lengths = [bucket.length for bucket in self.buckets]
         if lengths != sorted(set(lengths)):
             raise ValueError("the buckets are not in ascending order")
+        if max(self.sample_buckets, default=0) >= len(self.buckets):
+            raise ValueError("a sample is listed with a bucket that does not exist")
         if not any(feed.is_sequence for feed in self.feeds) and lengths != [NO_SEQUENCES]:
             raise ValueError(f"without sequences, the only bucket has the length {NO_SEQUENCES}")
 
@@ -175,6 +181,16 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
 def sample_bytes(feeds: Iterable[Feed], length: int) -> int:
     """Return the size of a sample after collation, if its sequences have `length` elements."""
     return 4 * sum(math.prod(feed.sample_shape(length)) for feed in feeds)
+
+
+def list_sample_buckets(buckets: Sequence[Bucket], lengths: Sequence[int]) -> bytes:
+    """Return a manifest's `sample_buckets`, given the length of each sample in the dataset.
+
+    The result is empty if even the longest samples share micro-batches. Their neighbors then decide what they cost.
+    """
+    if len(buckets) == 1 or buckets[-1].rows > 1 or len(lengths) > MAX_LISTED_SAMPLES:
+        return b""
+    return np.searchsorted([bucket.length for bucket in buckets], lengths).astype(np.uint8).tobytes()
 
 
 def gradient_file(bucket: int) -> str:

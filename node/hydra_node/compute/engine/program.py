@@ -27,6 +27,7 @@ from hydra_node.compute.engine.manifest import (
     ProgramManifest,
     evaluation_file,
     gradient_file,
+    list_sample_buckets,
 )
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
@@ -177,6 +178,7 @@ def write_program(
     encodings: Mapping[str, Encoding] | None = None,
     cache_weights: bool = True,
     targets_per_sample: float = 1.0,
+    lengths: Sequence[int] = (),
 ) -> Counts:
     """Write a program into an existing folder. Equal arguments give identical files.
 
@@ -190,6 +192,7 @@ def write_program(
         encodings: The encoding of each frozen weight that should take fewer than 32 bits; see `weights.encode`.
         cache_weights: Whether executors keep frozen weights in quantized form, which takes memory and saves time.
         targets_per_sample: The constant that divides each sample's loss.
+        lengths: The length of each sample in the dataset, or nothing.
 
     Returns:
         The counts that the job's spec must state.
@@ -201,6 +204,7 @@ def write_program(
     entries = frozen_files.describe(frozen, encodings or {})
     fields: dict[str, object] = {"parameters": parameters, "feeds": feeds, "buckets": buckets}
     fields |= {"frozen": entries, "cache_weights": cache_weights, "targets_per_sample": targets_per_sample}
+    fields["sample_buckets"] = list_sample_buckets(buckets, lengths)
     try:
         manifest = ProgramManifest.from_dict(fields)
     except ValidationError as error:

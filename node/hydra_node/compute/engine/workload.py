@@ -1,7 +1,6 @@
 """A trainer's part in each step of a paid job. The all-reduce calls `plan`, `contribute` and `apply` in turn."""
 
 import asyncio
-import math
 import statistics
 import sys
 import threading
@@ -24,6 +23,7 @@ from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.attachments import attachment
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import Gradient, Model
+from hydra_node.compute.engine.sample_costs import SampleCosts
 from hydra_node.compute.engine.shares import Planner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.throttle import Throttle
@@ -125,7 +125,7 @@ class TrainingWorkload:
         self._closed = threading.Event()
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
-        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity)
+        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity, SampleCosts.of(program))
         self._model = model
         self.training = TrainState.start(spec, self._model)
         self.swarm = b""
@@ -177,7 +177,7 @@ class TrainingWorkload:
             self._timing = timing
 
         self._contributed_at = time.perf_counter()
-        telemetry = self._telemetry(count, self._contributed_at - started)
+        telemetry = self._telemetry(ranges, self._contributed_at - started)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
     def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
@@ -190,18 +190,16 @@ class TrainingWorkload:
             return contribution(model, samples)
         return contribution(model, samples, partial(remote, step, model))
 
-    def _telemetry(self, count: int, spent: float) -> Telemetry:
-        """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
+    def _telemetry(self, ranges: Ranges, spent: float) -> Telemetry:
+        """Describe the contribution for `ranges`, which took `spent` seconds, so that the leader can size the next.
 
-        A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart, and the
-        samples that only fill the last micro-batch are counted, since they take as long as real ones.
+        A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart.
         """
-        if not count:
+        if not length(ranges):
             return Telemetry(0, 0.0, self._wait_seconds, self._apply_seconds + spent)
-        granularity = self._model.program.manifest.granularity
-        padded = math.ceil(count / granularity) * granularity
         overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2)
-        return Telemetry(padded, spent - overhead, self._wait_seconds, self._apply_seconds + overhead)
+        work = self._planner.work(ranges)
+        return Telemetry(work, spent - overhead, self._wait_seconds, self._apply_seconds + overhead)
 
     async def apply(self, committed: CommittedStep) -> bytes:
         """Apply a committed step, and return the new state digest."""

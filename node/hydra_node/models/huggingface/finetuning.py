@@ -137,6 +137,7 @@ def draft(
         loss=preprocessor.loss_for_phones if options.browsers else preprocessor.loss,
         dataset=dataset,
         feeds=feeds,
+        defaults=defaults,
         schedule=schedule(
             options, defaults, len(stored), ordered.held_out, count_trainable(module), repeats=ordered.repeats
         ),

@@ -163,7 +163,7 @@ def _affordable(model: Any, drafted: Draft, samples: SampleSource) -> int:
         _forward(model, drafted, first)
     operations: float = max(1, counter.get_total_flops())
     if first.lengths is not None:
-        mean_length = sum(length * count for length, count in drafted.lengths.items()) / drafted.lengths.total()
+        mean_length = sum(drafted.lengths) / len(drafted.lengths)
         operations *= mean_length / max(MIN_LENGTH, int(first.lengths[0]))
     return int(MAX_OPERATIONS / operations)
 

@@ -19,7 +19,8 @@ import msgspec
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import first_gradient
-from hydra_node.compute.engine.program import Graphs
+from hydra_node.compute.engine.program import Graphs, Program
+from hydra_node.compute.engine.sample_costs import SampleCosts
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
@@ -30,8 +31,8 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import AUTO_MODEL, ModelSize, ModuleRecipe, TransformersRecipe
 from hydra_node.roles.sponsor.jobs import evaluating, training_data
+from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind, worth
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.links import LinkKind, Links
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import collecting_rarely, release_freed_memory
@@ -50,7 +51,8 @@ class JobPlan(NamedTuple):
 
     Attributes:
         spec: The complete spec.
-        links: The trainers' network, for which the job was planned.
+        crowd: The trainers and the network for which the job was planned.
+        worth: What each of the job's samples teaches, relative to a sample of the job that one machine would run.
         trainers: The addresses of the only trainers that may join. Empty if the sponsor names none.
         is_hosted: Whether the job was planned for a network that admits only the members of a host.
         check: The result of comparing the program's gradient with PyTorch's.
@@ -69,7 +71,8 @@ class JobPlan(NamedTuple):
     """
 
     spec: TrainingSpec
-    links: LinkKind
+    crowd: Crowd
+    worth: float
     trainers: list[str]
     is_hosted: bool
     check: GradientCheck
@@ -106,7 +109,8 @@ def plan(
         inputs: What the request's names stand for.
         ipfs: Receives the program and the samples.
         report: Receives progress, decisions and changes to the data.
-        publishes: Whether the data will leave this machine. Only then is personal data in it an error.
+        publishes: Whether the data will leave this machine. Only then is personal data in it an error, and the job
+            planned for a crowd.
         default_links: The trainers' network, unless the request states it.
         is_hosted: Whether the network admits only the members of a host.
         ceiling_bytes: The most memory that the network allows a job to need.
@@ -154,7 +158,6 @@ def plan(
         )
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     provenance = {**draft.provenance, "title": request.title, "software": software, "balanced_by": options.balance_by}
-    links = Links(request.links or default_links, options)
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
@@ -164,7 +167,7 @@ def plan(
             program_cid = ipfs.add(folder)
             report(Busy("waiting for the free baseline"))
             prepared = finish_validation()
-        sample, other_sizes = draft.sample, draft.other_sizes
+        sample, other_sizes, defaults = draft.sample, draft.other_sizes, draft.defaults
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -177,9 +180,10 @@ def plan(
         gradient_digest = first_gradient(model, train)
         speed = profiler.measure(model, train)
 
-        # 4. Fit the steps, the codec and the seats to that speed, and apply the request's own spec fields.
-        seats = min(program.spec.seats, len(inputs.trainers) or MAX_SEATS)
-        chosen = links.choose(program.spec.replace(seats=seats), speed, request.spec)
+        # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed.
+        size = min(len(inputs.trainers) or CROWD_SEATS, MAX_SEATS) if publishes else 1
+        crowd = Crowd(request.links or default_links, speed, size, _smallest_share(program))
+        chosen = crowd.plan(program.spec, defaults, options, request.spec)
         model.program = replace(program, spec=chosen)
         shares = chosen.shares
         if "shares" not in request.spec and _is_batch_size_irrelevant(chosen, speed):
@@ -196,7 +200,8 @@ def plan(
         spec = TrainingSpec.make(**chosen.to_dict() | parts)
         return JobPlan(
             spec=spec,
-            links=links.kind,
+            crowd=crowd,
+            worth=worth(program.spec, spec),
             trainers=inputs.trainers,
             is_hosted=is_hosted,
             check=check,
@@ -261,6 +266,12 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
         baseline_predictions=tuple(fitted.predictions[:MAX_ASSESSED_ROWS]),
         free_model=fitted.model.to_bytes(),
     )
+
+
+def _smallest_share(program: Program) -> float:
+    """Return `Crowd.smallest_share` for a program."""
+    costs = SampleCosts.of(program)
+    return costs.costliest if costs else program.manifest.granularity
 
 
 def _is_batch_size_irrelevant(spec: EngineSpec, samples_per_s: float) -> bool:

@@ -24,14 +24,15 @@ from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
-from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, SEAT_TOLERANCE, Links
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.price import Quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system.terminal import format_number, pluralize
 
-_MAIN_LINES = ("data", "model", "baseline", "time", "sizes", "local", "cost")
+_MAIN_LINES = ("data", "model", "baseline", "passes", "time", "sizes", "local", "cost")
 """The labels of the lines that every plan shows. The others are shown on request, and `_RISKS` become warnings."""
+_LONG_STEP_SECONDS = 120
+_NOTABLE_SPEEDUP = 1.1
 _RISKS = ("risk", "poison", "decline")
 
 
@@ -178,12 +179,18 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
         "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
         "balance": _describe_balance(plan),
         "training": f"{spec.steps:,} steps of {spec.global_batch:,} samples "
-        f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
+        f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, "
+        f"{spec.optimizer.name} with learning rate {spec.optimizer.lr:g}",
         "baseline": _describe_baseline(plan),
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
         f"({check.samples} samples in {check.micro_batches} micro-batches)",
     }
+    if plan.worth < 1:
+        lines["passes"] = (
+            f"{epochs:.2g} in batches that a crowd can share, which teach about as much as {plan.worth * epochs:.2g} "
+            "on one machine (see --batch)"
+        )
     if _may_stop_early(request, plan):
         lines["stopping"] = f"after {PATIENCE} checkpoints without improvement, unless you pass --no-early-stopping"
     if check.frozen_batch_norms:
@@ -205,11 +212,11 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(memory)} per trainer",
     }
-    step_seconds = Links(plan.links).step_seconds(spec, plan.samples_per_s, spec.min_trainers)
-    if step_seconds > MAX_STEP_SECONDS:
+    step_seconds = plan.crowd.step_seconds(spec, spec.min_trainers)
+    if step_seconds > _LONG_STEP_SECONDS:
         lines["exchange"] += f"; a pause can wait {timedelta(seconds=round(step_seconds))} for the end of a step"
     all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, spec.seats, relayed_share=1.0)))
-    if plan.links == "home" and all_relayed:
+    if plan.crowd.links == "home" and all_relayed:
         lines["relay"] = (
             f"the time allows for relaying {RELAYED_SHARE:.0%} of the exchanges; "
             f"if no trainers can connect directly, one relay needs {all_relayed} for them"
@@ -232,15 +239,17 @@ def _describe_sizes(plan: JobPlan, duration: timedelta) -> str:
 
 
 def _local_duration(plan: JobPlan, cores: int = 1) -> timedelta:
-    return timedelta(seconds=math.ceil(plan.spec.steps * plan.spec.global_batch / plan.samples_per_s / cores))
+    """Return how long this machine would take for an equally good model, with the batch that suits it."""
+    samples = plan.worth * plan.spec.steps * plan.spec.global_batch
+    return timedelta(seconds=math.ceil(samples / plan.samples_per_s / cores))
 
 
 def _duration(plan: JobPlan, needs: ResourceEstimate) -> timedelta:
-    return timedelta(seconds=needs.lan_seconds if plan.links == "lan" else needs.slow_link_seconds)
+    return timedelta(seconds=needs.lan_seconds if plan.crowd.links == "lan" else needs.slow_link_seconds)
 
 
 def _describe_duration(plan: JobPlan, needs: ResourceEstimate) -> str:
-    if plan.links == "lan":
+    if plan.crowd.links == "lan":
         return f"{_duration(plan, needs)} on a LAN"
     return f"{_duration(plan, needs)} at {plan.spec.min_link_speed * 8 / 1e6:g} Mbit/s"
 
@@ -250,7 +259,7 @@ def _describe_seats(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
     most = f"up to {pluralize(spec.seats, 'trainer')}"
     if spec.seats <= spec.min_trainers:
         text = f"{most} can help"
-    elif _duration(plan, needs) > SEAT_TOLERANCE * _duration(plan, seated_needs):
+    elif _duration(plan, needs) > _NOTABLE_SPEEDUP * _duration(plan, seated_needs):
         text = f"{most} can help, and would take about {_duration(plan, seated_needs)}"
     else:
         text = f"{most} can take part, but more than {spec.min_trainers} would save little or no time"

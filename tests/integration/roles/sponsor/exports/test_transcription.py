@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from collections import Counter
 
 import numpy as np
 import pytest
@@ -50,7 +51,7 @@ def test_one_long_clip_does_not_lengthen_the_others_and_nothing_is_cut(workshop,
     rows = [spoken(workshop, "yes")] * 60 + [spoken(workshop, *each) for each in [("no", 20), (" ",), ("<|en|>",)]]
     drafted = workshop.draft(base, rows, target_language="en")
 
-    assert drafted.lengths == {89: 60, 1014: 1}  # positions of 20 ms
+    assert Counter(drafted.lengths) == {89: 60, 1014: 1}  # positions of 20 ms
     for reason in ("transcript is empty", "transcript spells out"):
         assert f"1 row skipped because the {reason}" in "\n".join(workshop.notes)
 

@@ -1,0 +1,75 @@
+"""Give samples of unequal cost to workers, so that each worker's load is close to the share that the policy chose.
+
+A clip of 30 seconds takes twenty times as long as one of two. With a few clips for each worker, equal numbers of clips
+would make every step wait for whoever got the long ones. So the policy divides *units* of work instead of samples, and
+the packer fills each share by longest-processing-time-first scheduling (Gonzalez, Ibarra and Sahni 1977, "Bounds for
+LPT schedules on uniform processors"): the costliest sample that is left goes to the worker that would finish it first.
+
+That rule alone is unfair. Trainers are paid for each sample, and a machine that is slightly faster than the others
+would get the longest clip of every step. So a worker that has had too few samples for its work counts as slower when a
+costly sample is given out.
+"""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
+
+UNITS_PER_SAMPLE = 8
+"""The units of work in a sample of average cost. A policy's shares are whole numbers of units."""
+NOBODY = -1
+_DECAY = 0.98  # per step, of the work and the samples that are remembered
+_PRIOR_SAMPLES = 4  # so that a newcomer's first long clip does not count as lasting bad luck
+_FAIRNESS = 4  # a worker with a tenth too few samples counts as half again as slow
+
+
+class Items(NamedTuple):
+    """The N samples of one step.
+
+    Attributes:
+        units: The work for each sample, of shape (N,).
+        missed_by: For each sample, the index of the worker that has already failed to deliver it, or NOBODY.
+    """
+
+    units: FloatArray
+    missed_by: IntArray
+
+
+class Packer(WorkerIndexed):
+    """Assigns the samples of each step of one swarm. `shape` is `(workers,)`."""
+
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        super().__init__(shape)
+        self._work = np.full(shape, float(_PRIOR_SAMPLES))  # in samples of average cost
+        self._samples = np.full(shape, float(_PRIOR_SAMPLES))
+
+    def pack(self, items: Items, shares: IntArray, due: BoolArray) -> IntArray:
+        """Return the index of the worker that computes each sample, of shape (N,).
+
+        Args:
+            items: The samples.
+            shares: The units of work that each worker should get, of shape (workers,).
+            due: Mask of the workers that must get a sample, even if the cheapest exceeds their share.
+        """
+        workers = np.arange(len(shares))
+        capacity = np.maximum(shares, 1e-3)  # a worker without a share is the last resort for a missed sample
+        handicap = np.maximum(1.0, self._work / self._samples) ** _FAIRNESS
+        loads = np.zeros(len(shares))
+        owners = np.zeros(len(items.units), np.int64)
+        for placed, sample in enumerate(np.argsort(-items.units, kind="stable")):
+            units = items.units[sample]
+            finish = (loads + units) / capacity
+            if units > UNITS_PER_SAMPLE:
+                finish *= handicap
+            waiting = due & (loads == 0)
+            if waiting.sum() >= len(owners) - placed:
+                finish[~waiting] = np.inf
+            # A sample that is missed twice is never trained on, so another worker gets the second try.
+            is_allowed = (workers != items.missed_by[sample]) | (len(workers) == 1)
+            owners[sample] = workers[is_allowed][finish[is_allowed].argmin()]
+            loads[owners[sample]] += units
+
+        self._work = _DECAY * self._work + loads / UNITS_PER_SAMPLE
+        self._samples = _DECAY * self._samples + np.bincount(owners, minlength=len(shares))
+        return owners

@@ -1,0 +1,138 @@
+"""Turn one machine's job into a crowd's: choose the batch, the passes, the codec and the seats from one model of cost.
+
+More trainers need a larger batch, but a larger batch learns less from each sample. If one machine trains on `S` samples
+in batches of `b`, a job with batches of `B` reaches the same loss after `S / worth` samples, where
+
+    worth = (1 + b / C) / (1 + B / C)
+
+`C` is the critical batch size (McCandlish et al. 2018, arXiv 1812.06162). It grows with the square root of `S` (Zhang
+et al. 2024, arXiv 2410.21676), and is larger for Muon than for AdamW. With `n` trainers, each step takes
+
+    max(B / n, the smallest possible share) / speed  +  the update  +  latency  +  the vectors' bytes / bandwidth
+
+The planner tries the few batches and codecs that make sense, and takes the smallest batch that is about as fast as any.
+The job then takes `1 / worth` times as many passes, so that its model is as good as one machine's.
+"""
+
+import math
+from collections.abc import Mapping
+from typing import Any, Literal, NamedTuple
+
+from hydra_node.allreduce.options import CodecName
+from hydra_node.compute.spec import EngineSpec, MuonSpec, vector_format
+from hydra_node.models.hyperparameters import MAX_DEFAULT_BATCH, Defaults, Spec, apply_overrides, optimizer_fields
+from hydra_node.models.options import TrainingOptions
+from hydra_node.protocol.jobs import estimate
+
+CROWD_SEATS = 16
+"""The most trainers for which a job is planned, unless its sponsor asks for more."""
+MIN_SEATS = 4
+"""The smallest swarm in which a trainer can fail while enough remain to bound a false contribution."""
+MIN_WORTH = 0.6
+"""If only two trainers come to a crowd's job, they do at most `1 / MIN_WORTH` times the work of one machine."""
+SHORT_JOB_SECONDS = 600
+"""A job that one core finishes in this time keeps its batch, since opening and settling it take minutes anyway."""
+
+_WORTHWHILE_SECONDS = 60  # a job does without the seats that together would save less
+_TOLERANCE = 1.05  # of the shortest time, within which a smaller batch and a finer codec are preferred
+_ADAMW_CRITICAL_BATCH, _MUON_CRITICAL_BATCH = 1.1, 2.0  # times the square root of the samples; see decision 0209
+_INT4_WORTH = 0.95
+_MIN_STEPS = 20  # with fewer, the warmup and the momentum take up most of a job
+
+LinkKind = Literal["home", "lan"]
+
+
+def worth(alone: EngineSpec, planned: EngineSpec) -> float:
+    """Return what a sample of the `planned` job teaches, relative to a sample of one machine's job, `alone`."""
+    factor = _MUON_CRITICAL_BATCH if isinstance(planned.optimizer, MuonSpec) else _ADAMW_CRITICAL_BATCH
+    critical_batch = factor * math.sqrt(alone.steps * alone.global_batch)
+    of_batch = (critical_batch + alone.global_batch) / (critical_batch + planned.global_batch)
+    return of_batch * (_INT4_WORTH if planned.codec == "int4" else 1.0)
+
+
+class Crowd(NamedTuple):
+    """The trainers for which a job is planned.
+
+    Attributes:
+        links: The network between the trainers.
+        samples_per_s: The throughput of one trainer.
+        size: The most trainers that can come.
+        smallest_share: The work below which a trainer's share cannot shorten a step, in samples of average cost. That
+            is a micro-batch or, if it takes longer, the costliest sample of a typical batch.
+    """
+
+    links: LinkKind
+    samples_per_s: float
+    size: int = CROWD_SEATS
+    smallest_share: float = 1.0
+
+    def plan(self, alone: Spec, defaults: Defaults, options: TrainingOptions, overrides: Mapping[str, Any]) -> Spec:
+        """Return the job that this crowd should run.
+
+        Args:
+            alone: The job that one machine would run.
+            defaults: The hyperparameters from which `alone` was made.
+            options: The sponsor's choices, which stay as they are. With `epochs`, the job takes no further passes.
+            overrides: The spec fields that the sponsor sets directly.
+
+        Raises:
+            InvalidRequestError: One of the `overrides` cannot be set directly.
+            InvalidSpecError: One of the `overrides` is invalid.
+        """
+        alone = alone.replace(seats=max(self.size, alone.min_trainers), codec=self._codecs(alone)[0])
+        alone = apply_overrides(alone, overrides)
+        candidates = [alone]
+        if alone.seats > 1 and alone.steps * alone.global_batch / self.samples_per_s > SHORT_JOB_SECONDS:
+            codecs = [alone.codec] if "codec" in overrides else self._codecs(alone)
+            batches = _batches(alone, options)
+            candidates = [alone.replace(global_batch=batch, codec=codec) for batch in batches for codec in codecs]
+            candidates = [each for each in candidates if worth(alone, each) >= MIN_WORTH]
+
+        def relative_time(spec: EngineSpec) -> float:
+            return self.step_seconds(spec, spec.seats) / (spec.global_batch * worth(alone, spec))
+
+        shortest = min(map(relative_time, candidates))
+        chosen = next(each for each in candidates if relative_time(each) <= _TOLERANCE * shortest)
+
+        has_fixed_length = options.epochs or options.steps
+        samples = alone.steps * alone.global_batch / (1.0 if has_fixed_length else worth(alone, chosen))
+        fields = optimizer_fields(options, defaults, chosen.global_batch, round(samples / chosen.global_batch))
+        chosen = chosen if chosen == alone else chosen.make(**chosen.to_dict() | fields)
+        return apply_overrides(chosen.replace(seats=self._useful_seats(chosen)), overrides)
+
+    def step_seconds(self, spec: EngineSpec, trainers: int) -> float:
+        """Return the time from one all-reduce to the next, if so many `trainers` of this crowd work on a job."""
+        computing = max(spec.global_batch / trainers, self.smallest_share) / self.samples_per_s
+        updating = spec.parameters / estimate.PARAMETERS_PER_SECOND
+        return computing + updating + self.exchange_seconds(spec, trainers)
+
+    def exchange_seconds(self, spec: EngineSpec, trainers: int) -> float:
+        """Return the duration of one all-reduce on the job's slowest links, or on its relay if that is slower."""
+        sent_bytes = 2 * vector_format(spec).width * (trainers - 1) / trainers
+        if self.links == "lan":
+            return estimate.LAN_LATENCY_SECONDS + sent_bytes / estimate.LAN_SPEED
+        return estimate.LATENCY_SECONDS + max(sent_bytes / spec.min_link_speed, estimate.relay_seconds(spec, trainers))
+
+    def _codecs(self, spec: EngineSpec) -> list[CodecName]:
+        """Return the codecs that suit these links, the finest first."""
+        if self.links == "lan":
+            return ["fp32", "int8"]
+        # The noise of 4 bits would enter AdamW's second moment, and shrink its steps.
+        return ["int8", "int4"] if isinstance(spec.optimizer, MuonSpec) else ["int8"]
+
+    def _useful_seats(self, spec: EngineSpec) -> int:
+        """Return how many of a spec's seats shorten the job. Further trainers would mostly wait for the links."""
+        # Volunteers give only a part of their machines.
+        volunteers = self._replace(samples_per_s=self.samples_per_s / estimate.TIME_MARGIN)
+        counts = {max(spec.min_trainers, count) for count in (*range(MIN_SEATS, spec.seats, MIN_SEATS), spec.seats)}
+        seconds = {count: spec.steps * volunteers.step_seconds(spec, count) for count in counts}
+        return min(count for count in counts if seconds[count] <= min(seconds.values()) + _WORTHWHILE_SECONDS)
+
+
+def _batches(alone: EngineSpec, options: TrainingOptions) -> list[int]:
+    """Return one machine's batch and, unless the sponsor has fixed it, the larger ones that the seats share evenly."""
+    if options.batch or options.steps or options.browsers:
+        return [alone.global_batch]
+    largest = min(MAX_DEFAULT_BATCH, alone.steps * alone.global_batch // _MIN_STEPS)
+    shared_evenly = range(alone.seats, largest + 1, alone.seats)
+    return [alone.global_batch, *(batch for batch in shared_evenly if batch > alone.global_batch)]
