@@ -113,6 +113,7 @@ BENCHMARKS = (
         options=("--epochs", "2"),
         datasets=(data.READ_SENTENCES,),
     ),
+    Benchmark("crowd", "how much sooner 16 laptops reach the loss of one", datasets=(data.READ_SENTENCES,)),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
     Benchmark("hate_speech", "what moderation misses, and what it flags falsely", datasets=(data.TWEETS,)),
 )

@@ -14,7 +14,7 @@ UPnP. It needs two idle cores, nftables and miniupnpd.
   the start of its first step to the end of its last. `one` runs the job that the planner makes for a single
   trainer, and is charged only its CPU time at a fifth of a core. If it never reaches that loss, its whole job counts.
 - `throughput` is the ratio of the samples per second, whatever the loss.
-- `simulated` has the `training` time that `support.home_time` predicts for the same job.
+- `simulated` has the `training` time that `support.swarm_time` predicts for the same job.
 - `relayed` is the bytes that any peer has relayed, over all that hosts have sent, both from the first step on.
   `relayed_download` is the bytes relayed before that, while connections were still finding their direct paths.
 
@@ -58,7 +58,7 @@ from urllib.parse import urlsplit
 from rich.console import Console
 
 from benchmarks.allreduce import run
-from benchmarks.support import home_time, lockstep_swarm, result
+from benchmarks.support import lockstep_swarm, result, swarm_time
 from benchmarks.support.lone_trainer import learning_curve, seconds_to_reach
 from benchmarks.support.utilization import StepTime, Work, step_time, utilization
 from benchmarks.workers import WORKERS
@@ -80,11 +80,13 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.devnet.chains import CHAIN_ID
 from hydra_node.errors import HydraError
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.options import TrainingOptions
 from hydra_node.protocol.jobs.job import final_checkpoint
+from hydra_node.roles.sponsor.jobs.crowd import Crowd
 from hydra_node.system import allocator
 
 MODE = result.Mode.PAID
@@ -294,7 +296,7 @@ def relayed_since(folder: Path, since: float) -> int:
     )
 
 
-def simulate_homes(folder: Path, trained: Trained, seed: int) -> float:
+def simulate_homes(folder: Path, trained: Trained) -> float:
     """Return the seconds that the six homes should take, from the CPU time of a few steps in this process."""
     with offline_ipfs(folder / SPONSOR) as ipfs:
         program = open_program(ipfs, trained.spec)
@@ -302,7 +304,8 @@ def simulate_homes(folder: Path, trained: Trained, seed: int) -> float:
         steps = lockstep_swarm.train(build_model_within_memory(program), training, len(HOMES))
         next(steps)  # loads the kernels
         costs = list(itertools.islice(steps, TIMED_STEPS))
-    return home_time.together(trained.spec, trained.samples_per_s, costs, seed)[-1]
+    crowd = Crowd("home", trained.samples_per_s)
+    return swarm_time.simulate(trained.spec, crowd, costs, CHAIN_ID, cpu_limit=CPU_LIMIT).trained_at
 
 
 def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
@@ -318,7 +321,7 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
     relayed = relayed_since(folder, started)
     report.add("hydra", relayed=relayed / trained.sent, relayed_download=relayed_since(folder, 0.0) - relayed)
     report.add("hydra", training=trained.seconds, samples=trained.samples)
-    report.add("simulated", training=simulate_homes(folder, trained, arguments.seed))
+    report.add("simulated", training=simulate_homes(folder, trained))
 
     with offline_ipfs(folder / SPONSOR) as ipfs:
         note("planning the same job for one trainer")

@@ -1,49 +1,66 @@
-"""Equal trainers in one process, with the engine, codec, clipping and optimizers of a paid job, and no network."""
+"""Trainers in one process, with the shares, engine, codec, clipping and optimizer of a paid job, and no network."""
 
 import time
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
 
 import numpy as np
 
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
+from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.sampler_state import length
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.sample_costs import SampleCosts
+from hydra_node.compute.engine.shares import Planner
+from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim import optimizers
 
 
-class StepCost(NamedTuple):
-    """The CPU seconds of one step: each trainer's `contributions`, and the `update` that every machine applies."""
+def train(
+    model: FlatModel, samples: SampleSource, trainers: int, slowdown: Callable[[], float] | None = None
+) -> Iterator[list[float]]:
+    """Take all steps of a model's job on its training split. After each step, the model holds the new parameters.
 
-    contributions: list[float]
-    update: float
+    Args:
+        model: Holds the job's initial parameters.
+        samples: The training split.
+        trainers: The number of equal machines.
+        slowdown: Returns the factor by which a trainer's next contribution takes longer than its CPU time. With it, the
+            job's own batch policy reacts to the times. Without it, shares are equal, and the result is reproducible.
 
-
-def train(model: FlatModel, samples: SampleSource, trainers: int) -> Iterator[StepCost]:
-    """Take all steps of a model's job on its training split. After each, the model holds the new parameters."""
-    spec = model.program.spec
+    Yields:
+        The seconds that each trainer has computed in the step.
+    """
+    program, spec = model.program, model.program.spec
     codec = CODECS[spec.codec]
     sampler = Sampler(spec.seed, len(samples))
-    optimizer = optimizers.build(spec, model.program.shapes())
+    policy = spec.shares if slowdown else "equal"
+    planner = Planner(policy, spec.global_batch, program.manifest.granularity, SampleCosts.of(program))
+    members = tuple(map(str, range(trainers)))
+    state = TrainState.start(spec, model)
+    reports: dict[str, Telemetry] = {}
+    waited = dict.fromkeys(members, 0.0)
     for step in range(spec.steps):
-        positions = np.arange(spec.global_batch) + step * spec.global_batch
-        shares = np.array_split(positions, min(trainers, spec.global_batch))
-        sent, seconds = [], []
-        for share in shares:
-            started = time.process_time()
-            ranges = [(int(share[0]), int(share[-1]) + 1)]
-            computed = contribution(model, samples.draw(sampler, ranges))
-            sent.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
-            seconds.append(time.process_time() - started)
+        shares = planner.plan(state.sampler_state, members, reports)
+        sent, counts, seconds = [], [], dict.fromkeys(members, 0.0)
+        for member, ranges in shares.items():
+            if ranges:
+                started = time.process_time()
+                computed = contribution(model, samples.draw(sampler, ranges))
+                sent.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
+                counts.append(length(ranges))
+                seconds[member] = (time.process_time() - started) * (slowdown() if slowdown else 1)
+            own = seconds[member]
+            reports[member] = Telemetry(planner.work(ranges), own, waited[member], observed_seconds=own)
+        waited = {member: max(seconds.values()) - own for member, own in seconds.items()}
 
-        counts = [len(share) for share in shares]
         factors = vectors.clip_factors(list(map(optimizers.norm, sent)), counts, spec.clip, spec.max_grad_norm)
         total = np.empty_like(sent[0])
         vectors.sum_into(total, sent, vectors.weights(counts, factors))
-        result = quantize(total, codec, rounding_key(step))
-        started = time.process_time()
-        optimizer.update(step, model.parameters, result)
-        yield StepCost(seconds, time.process_time() - started)
+        sampler_state = state.sampler_state.after(shares, members, spec.global_batch)
+        state.apply(quantize(total, codec, rounding_key(step)), sampler_state)
+        model.load(state.parameters)
+        yield list(seconds.values())

@@ -26,7 +26,6 @@ _MAX_INPUT = 4.0  # reports are untrusted, so the network sees nothing beyond th
 _MAX_COST_CHANGE = 5.0
 _MAX_SLACK = 0.5
 _SMALL_SHARE = 0.75  # of an equal share
-_MAX_GROWTH = 3.0  # of a small batch from one step to the next
 _FIRST_NOISE = 0.1  # assumed until a worker has been measured twice
 _SIMILAR = 0.25  # the relative difference in time within which two workers look alike
 _TIME_SLICE = 0.03  # seconds; a shorter step measures the operating system's scheduler more than the machine
@@ -136,10 +135,9 @@ class Learned(BatchPolicy):
         batch = bounds.batch
         largest = np.fmax.reduce(self.costs.fractions.values) * batch.total
         in_time = compute / np.exp(np.fmin(self.costs.log_cost, self.costs.log_costs.latest))
-        budget = _MAX_GROWTH * np.maximum(largest, in_time)
         share = batch.total / bounds.present.sum(axis=-1, keepdims=True)
-        is_small = np.maximum(budget, largest) < _SMALL_SHARE * share
-        most = np.where(is_small, batch.affordable(budget).clip(1, bounds.most), bounds.most)
+        is_small = np.maximum(in_time, largest) < _SMALL_SHARE * share
+        most = np.where(is_small, batch.affordable(in_time).clip(1, bounds.most), bounds.most)
         fits = most.sum(axis=-1, keepdims=True) >= batch.total
         return replace(bounds, most=np.where(fits, most, bounds.most))
 

@@ -41,10 +41,7 @@ def test_equal_trainers_lose_neither_time_nor_pay_in_a_short_job(batch: Batch) -
     assert pay.max() <= 1.15 * pay.min()
 
 
-COSTLY_TRIAL = pytest.mark.xfail(strict=True, reason="the policy spends a long step on trying a slow newcomer")
-
-
-@pytest.mark.parametrize("slowdown", [1, pytest.param(3, marks=COSTLY_TRIAL), pytest.param(10, marks=COSTLY_TRIAL)])
+@pytest.mark.parametrize("slowdown", [1, 3, 10])
 @pytest.mark.parametrize("batch", SHORT_JOBS, ids=str)
 def test_a_newcomer_works_at_once_and_does_not_slow_the_job(batch: Batch, slowdown: int) -> None:
     sizes, seconds = short_job(batch, newcomer=slowdown)

@@ -1,0 +1,37 @@
+import csv
+import json
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from benchmarks import crowd
+from tests.support.recordings import recording, tone
+from tests.support.training.pretrained import save_model
+
+PITCHES = {"a": 300, "b": 900, "c": 2700}
+
+
+def write_clips(folder: Path, numbers: range) -> None:
+    folder.mkdir(parents=True)
+    rows = [(f"{number}.wav", f"{'abc'[number % 3]} {number}") for number in numbers]
+    for number, (name, text) in zip(numbers, rows, strict=True):
+        (folder / name).write_bytes(recording(tone(PITCHES[text[0]], 0.5 + number / 50)))
+    with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows([("file_name", "text"), *rows])
+
+
+@pytest.mark.slow
+def test_a_crowd_does_not_pay_for_a_tiny_model_between_homes(tmp_path: Path) -> None:
+    write_clips(tmp_path / "tones/train", range(100))
+    write_clips(tmp_path / "tones/test", range(100, 104))
+    with tarfile.open(tmp_path / "tones.tar", "w") as archive:
+        archive.add(tmp_path / "tones", "tones")
+    model = save_model("whisper", tmp_path / "model")
+
+    crowd.main([str(tmp_path / "tones.tar"), f"--model={model}", f"--json={tmp_path / 'out.json'}"])
+
+    rows = json.loads((tmp_path / "out.json").read_text())["rows"]
+    figures = {(row["case"], row["metric"]): row["median"] for row in rows if row["contender"] == "hydra"}
+    assert 0 < figures["homes", "speedup"] < min(1, figures["room", "speedup"])
+    assert figures["homes", "character_error"] > 0
