@@ -95,8 +95,11 @@ class Trial:
         alone = self.planned.spec
         samples = alone.steps * alone.global_batch
         choices = [(defaults, batch) for defaults in (ADAMW_DEFAULTS, MUON_DEFAULTS) for batch in (8, 16)]
-        best = min(choices, key=lambda choice: self.train(resized(alone, *choice, SHORT_RUN * samples), 1).loss)
-        return self.train(resized(alone, *best, samples), 1)
+        losses = [
+            self.train(resized(alone, defaults, batch, SHORT_RUN * samples), 1).loss for defaults, batch in choices
+        ]
+        defaults, batch = choices[int(np.argmin(losses))]
+        return self.train(resized(alone, defaults, batch, samples), 1)
 
     def figures(self, links: LinkKind) -> Iterator[tuple[str, str, float]]:
         """Yield the contender, the metric and the value of each figure for a crowd on these `links`."""

@@ -62,4 +62,4 @@ class Planner:
         """
         if self._costs is None:
             return int(self._batch.padded(np.array(length(ranges))))
-        return round(self._costs.at(ranges).sum())
+        return round(float(self._costs.at(ranges).sum()))

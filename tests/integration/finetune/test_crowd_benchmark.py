@@ -1,11 +1,14 @@
+"""`benchmarks.crowd` runs from an archive to its figures, and does not report a gain where there is none."""
+
 import csv
 import json
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from benchmarks import crowd
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
 
@@ -29,7 +32,8 @@ def test_a_crowd_does_not_pay_for_a_tiny_model_between_homes(tmp_path: Path) -> 
         archive.add(tmp_path / "tones", "tones")
     model = save_model("whisper", tmp_path / "model")
 
-    crowd.main([str(tmp_path / "tones.tar"), f"--model={model}", f"--json={tmp_path / 'out.json'}"])
+    arguments = [str(tmp_path / "tones.tar"), f"--model={model}", f"--json={tmp_path / 'out.json'}"]
+    subprocess.run([sys.executable, "-m", "benchmarks.crowd", *arguments], check=True, cwd=Path(__file__).parents[3])
 
     rows = json.loads((tmp_path / "out.json").read_text())["rows"]
     figures = {(row["case"], row["metric"]): row["median"] for row in rows if row["contender"] == "hydra"}
