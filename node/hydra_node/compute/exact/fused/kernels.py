@@ -56,6 +56,7 @@ from hydra_node.compute.exact.graph import DType, Operator
 from hydra_node.compute.exact.weights import SCALE_BLOCK, Encoding
 
 _COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
+_WIDE_TILE_ROWS = 4
 _SCALE_SHIFT = int(math.log2(SCALE_BLOCK))
 
 
@@ -212,17 +213,17 @@ class _Product(NamedTuple):
 
     @property
     def pairs(self) -> Register:
-        """The number of vectors in a panel that hold integers."""
+        """The number of integer vectors in one panel. Each such vector holds two columns of the panel's rows."""
         return (self.depth + 1) // 2
 
     @property
     def blocks(self) -> Register:
-        """The number of blocks in a panel."""
+        """The number of blocks in one panel. A block is up to BLOCK columns that share a scale in each row."""
         return (self.depth + (c.BLOCK - 1)) // c.BLOCK
 
     @property
     def panel_bytes(self) -> Register:
-        """The distance between two right panels."""
+        """The distance in bytes from one packed panel of the right matrix to the next."""
         return (self.blocks + self.pairs) * VECTOR_BYTES
 
 
@@ -251,55 +252,75 @@ def multiply_panels(
     product = _Product(result, row_bytes, left, right, rows, depth)
     done = columns.constant(0)
     if target_has(AVX512):
-        # Only its 32 registers hold the 12 integer sums and the 12 totals of 4 rows by 3 panels. Such a tile reads 7
-        # vectors for 12 multiplications, where a narrow one reads 9 for 8.
+        # Only its 32 registers hold the 12 sums of 4 rows by 3 panels. Such a tile reads 7 vectors for 12
+        # multiplications, where a narrow one reads 9 for 8.
         is_wide = columns.equals(TILE_PANELS * LANES)
         with only_if(is_wide):
-            _multiply_tiles(product, 4, TILE_PANELS, None)
+            _multiply_wide(product)
         done = is_wide.select(TILE_PANELS, done)
     with loop((columns + (LANES - 1)) // LANES, start=done) as panel:
         narrow = product._replace(result=result + panel * VECTOR_BYTES, right=right + panel * product.panel_bytes)
-        _multiply_tiles(narrow, _narrow_tile_rows(), 1, columns - panel * LANES)
+        _multiply_narrow(narrow, columns - panel * LANES)
 
 
-def _multiply_tiles(product: _Product, height: int, panels: int, width: Register | None) -> None:
-    """Compute and store a product in tiles of `height` rows by some `panels`. A single panel has `width` columns."""
-    with loop((product.rows + (height - 1)) // height) as tile:
-        totals = _sum_tile(product, tile, height, panels)
+def _multiply_wide(product: _Product) -> None:
+    """Compute and store the product with TILE_PANELS whole panels.
+
+    All tiles use one block of the operands before any uses the next, so that block stays in the first-level cache
+    however deep the product is. The totals wait in the result meanwhile.
+    """
+    height = _WIDE_TILE_ROWS
+    with loop(product.blocks) as block, loop((product.rows + (height - 1)) // height) as tile:
+        terms = _block_terms(product, block, tile, height, TILE_PANELS)
         for offset in range(height):
+            row = tile * height + offset
+            with only_if(row < product.rows):
+                for panel in range(TILE_PANELS):
+                    target = product.result + row * product.row_bytes + panel * VECTOR_BYTES
+                    with only_if(block.equals(0)):
+                        target.store(tile.constant(0, FLOATS) + terms[offset, panel])
+                    with only_if(block > 0):
+                        target.store(target.load(FLOATS) + terms[offset, panel])
+
+
+def _multiply_narrow(product: _Product, width: Register) -> None:
+    """Compute and store the product with a single panel, of which `width` columns exist."""
+    height = _narrow_tile_rows()
+    with loop((product.rows + (height - 1)) // height) as tile:
+        totals = [Variable(tile.constant(0, FLOATS)) for _ in range(height)]
+        with loop(product.blocks) as block:
+            terms = _block_terms(product, block, tile, height, panels=1)
+            for offset, total in enumerate(totals):
+                total.set(total.get() + terms[offset, 0])
+        for offset, total in enumerate(totals):
             row = tile * height + offset
             target = product.result + row * product.row_bytes
             with only_if(row < product.rows):
-                if width is None:
-                    for panel in range(panels):
-                        (target + panel * VECTOR_BYTES).store(totals[offset, panel])
-                    continue
                 with only_if(width >= LANES):
-                    target.store(totals[offset, 0])
+                    target.store(total.get())
                 with only_if(width < LANES):  # only AVX-512 writes as fast through a mask
-                    target.store(totals[offset, 0].as_int(), width.first_lanes())
+                    target.store(total.get().as_int(), width.first_lanes())
 
 
-def _sum_tile(product: _Product, tile: Register, height: int, panels: int) -> dict[tuple[int, int], Register]:
-    """Return the dot products of one tile, as a vector for each of its rows and each panel."""
-    cells = [(row, panel) for panel in range(panels) for row in range(height)]
-    totals = {cell: Variable(tile.constant(0, FLOATS)) for cell in cells}
+def _block_terms(
+    product: _Product, block: Register, tile: Register, height: int, panels: int
+) -> dict[tuple[int, int], Register]:
+    """Return what one block adds to a tile of `height` rows by some `panels`, as a vector for each row and panel."""
     panel_bytes = product.panel_bytes
-    with loop(product.blocks) as block:
-        count = minimum(product.pairs - block * (c.BLOCK // 2), c.BLOCK // 2)
-        left_block = product.left + block * PACKED_BLOCK_BYTES + tile * (4 * height)
-        right_blocks = [product.right + block * PACKED_BLOCK_BYTES + panel_bytes * panel for panel in range(panels)]
-        dots = {cell: Variable(tile.constant(0, INTS)) for cell in cells}
-        with loop(count + 1, start=1) as pair:
-            if panels > 1:  # a model's weights come from main memory, so each tile fetches one of the next panels
-                (right_blocks[0] + panel_bytes * (minimum(tile, panels - 1) + panels) + pair * VECTOR_BYTES).prefetch()
-            for panel, right_block in enumerate(right_blocks):
-                columns = (right_block + pair * VECTOR_BYTES).load(INTS)
-                sums = [dots[row, panel].get() for row in range(height)]
-                for row, updated in enumerate(add_pair_products(sums, left_block + pair * VECTOR_BYTES, columns)):
-                    dots[row, panel].set(updated)
-        for row, panel in cells:
-            left_scale = (left_block + 4 * row).load_repeated(FLOATS)
-            term = dots[row, panel].get().to_float() * left_scale * right_blocks[panel].load(FLOATS)
-            totals[row, panel].set(totals[row, panel].get() + term)
-    return {cell: total.get() for cell, total in totals.items()}
+    count = minimum(product.pairs - block * (c.BLOCK // 2), c.BLOCK // 2)
+    left_block = product.left + block * PACKED_BLOCK_BYTES + tile * (4 * height)
+    right_blocks = [product.right + block * PACKED_BLOCK_BYTES + panel_bytes * panel for panel in range(panels)]
+    dots = {(row, panel): Variable(tile.constant(0, INTS)) for panel in range(panels) for row in range(height)}
+    with loop(count + 1, start=1) as pair:
+        if panels > 1:  # a model's weights come from main memory, so each tile fetches one of the next panels
+            (right_blocks[0] + panel_bytes * (minimum(tile, panels - 1) + panels) + pair * VECTOR_BYTES).prefetch()
+        for panel, right_block in enumerate(right_blocks):
+            columns = (right_block + pair * VECTOR_BYTES).load(INTS)
+            sums = [dots[row, panel].get() for row in range(height)]
+            for row, updated in enumerate(add_pair_products(sums, left_block + pair * VECTOR_BYTES, columns)):
+                dots[row, panel].set(updated)
+    terms = {}
+    for (row, panel), dot in dots.items():
+        left_scale = (left_block + 4 * row).load_repeated(FLOATS)
+        terms[row, panel] = dot.get().to_float() * left_scale * right_blocks[panel].load(FLOATS)
+    return terms
