@@ -12,6 +12,7 @@ ONE_ANSWER = "gives the same answer for every row"
 _EXAMPLE_CHARACTERS = 160
 _NAME_CHARACTERS = 40
 _LISTED_SPEAKERS = 10
+_STILL_LEARNING = 0.9  # the last loss over the one before, although the learning rate was nearly zero by then
 _VERDICTS = {
     Verdict.BETTER: "is better than",
     Verdict.WORSE: "is worse than",
@@ -79,6 +80,9 @@ def describe_results(curve: ValidationCurve, checkpoint: str, assessment: Assess
     else:
         checkpoints = pluralize(len(curve.points) - 1, "checkpoint")
         lines.append(f"step {point.step:,} has the best validation {curve.criterion} of {checkpoints}")
+        earlier, last = (each.loss or 0.0 for each in curve.points[-2:])
+        if point == curve.points[-1] and last < _STILL_LEARNING * earlier:
+            lines.append("the loss was still falling at the end, so more --epochs would probably give a better model")
     return lines
 
 
@@ -137,6 +141,8 @@ def conclude(assessment: Assessment) -> str:
         return f"FAILED: the trained model {ONE_ANSWER}, and so does the free one; {remedy}"
     reference = f"the free model ({baseline.method})" if baseline else "the untrained model"
     text = f"the trained model {_VERDICTS[change.verdict]} {reference}: {change.format(assessment.metric)}"
+    if assessment.metric is Metric.CHARACTER_ERROR:  # a negative difference would otherwise look like bad news
+        text += " of character error"
     if assessment.has_failed:
         text = f"FAILED: the trained model {ONE_ANSWER}"
     if not assessment.prefers_baseline:

@@ -96,14 +96,15 @@ def train_alone(
         taken = state.step - first_step
         interval = min(PROGRESS_SECONDS + (now - started) / 10, CHECKPOINT_SECONDS)  # a long run needs fewer lines
         if is_last or taken == 1 or now >= reported_at + interval:
-            report(_progress(spec, state.step, statistics.fmean(losses), step_seconds=(now - started) / taken))
+            step_seconds = (now - started) / taken if taken > 1 else None  # the first step also loads the kernels
+            report(_progress(spec, state.step, statistics.fmean(losses), step_seconds))
             reported_at = now
             losses.clear()
 
 
-def _progress(spec: TrainingSpec, done: int, loss: float, step_seconds: float) -> Progress:
+def _progress(spec: TrainingSpec, done: int, loss: float, step_seconds: float | None) -> Progress:
     text = f"step {done:,} of {spec.steps:,}: loss {loss:.4f}"
-    if 1 < done < spec.steps:  # the first step also loads the kernels
+    if step_seconds and done < spec.steps:
         text += f", about {timedelta(seconds=round((spec.steps - done) * step_seconds))} left"
     return Progress(text, done, loss if math.isfinite(loss) else None)
 

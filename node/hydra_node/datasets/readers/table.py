@@ -538,6 +538,8 @@ class Table:
         counts = profile.counts
         if column.role == "unused" and column.name in self.options.keep:
             return f"  {column.name!r}: not read by the model, but stored with the dataset"
+        if column.role == "unused" and self.options.keep_speakers and audio.speaker_columns([column.name]):
+            return f"  {column.name!r}: tells whose clips to hold out; it is part of the dataset, if that is published"
         if column.role == "unused" and column.kind in ("category", "number"):
             return f"  {column.name!r}: group, {column.describe()}; published, but not used for training (see --drop)"
         if column.role == "unused":

@@ -37,6 +37,9 @@ def predict(path):
     return transcribe(model, processor, [read_sound(path)])[0]
 """
 _FASTER_WHISPER = """\
+The model writes the language of its training transcripts, and may be unable to write letters or digits that those lack.
+The `language` in `generation_config.json` is only a token that it was trained with, and can name another language.
+
 The model also runs in [faster-whisper](https://github.com/SYSTRAN/faster-whisper). Convert it once, in its folder:
 ```sh
 pip install faster-whisper

@@ -172,3 +172,11 @@ async def test_a_failed_early_export_is_repeated_at_the_end(monkeypatch):
     await delivery.deliver_early(MagicMock(), 1, seen.append)
     await delivery.conclude(MagicMock(), 1, seen.append)
     assert attempts.await_count == 2 and "no room" in seen[0].message
+
+
+@pytest.mark.parametrize(
+    ("losses", "advises"), [([2, 0.17, 0.14], True), ([2, 0.17, 0.165], False), ([2, 1, 3], False)]
+)
+def test_more_passes_are_suggested_only_while_the_loss_still_falls(losses, advises):
+    curve = curve_of(losses)
+    assert ("more --epochs" in str(describe_results(curve, curve.best.checkpoint, None))) == advises

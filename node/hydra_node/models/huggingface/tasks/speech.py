@@ -73,7 +73,7 @@ class Transcription(Preprocessor):
         self._vocabulary = whisper.fit_decoding(self.model, language, choose_vocabulary(tokens))
         whisper.fit_lengths(self.model, seconds, [len(each) for each in tokens])
         if self._vocabulary:
-            self.note(f"the model will write only the {len(self._vocabulary):,} tokens that the transcripts need")
+            self.note(f"the model will write only the {len(self._vocabulary):,} pieces of words in the transcripts")
 
     def prepare(self) -> list[Feed]:
         config = self.model.config
@@ -142,7 +142,7 @@ class Transcription(Preprocessor):
             return given
         probed = rows[split_order(self.options.seed, len(rows)).indices(0, min(len(rows), _PROBED_CLIPS))]
         language = self._detect_language(data.take(probed.tolist()))
-        self.note(f"of Whisper's languages, {language!r} fits the data best (see --target-language)")
+        self.note(f"borrowing Whisper's token {language!r}, which fits best whatever the language (--target-language)")
         return language
 
     @torch.no_grad()

@@ -43,6 +43,8 @@ def show_local(request: JobRequest, plan: JobPlan, report: Listener, threads: in
     cores = min(threads, micro_batches)  # further threads share a micro-batch, which gains little
     duration = _local_duration(plan, cores)
     lines["time"] = f"about {duration} on {pluralize(cores, 'core')}"
+    if plan.validation.samples:
+        lines["time"] += ", and then the scoring of the held-out rows"
     lines["sizes"] = _describe_sizes(plan, duration)
     lines["cost"] = "nothing"
     return _show(request, plan, lines, report, is_paid=False)
@@ -69,6 +71,8 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     lines |= _describe_terms(plan.spec, price, client.currency)
     if best_effort := describe_best_effort(plan.spec, client.deployment.chain_id):
         lines |= {"audits": best_effort, "checking": "", "decline": ""}  # these assume a fixed amount of replays
+        if request.payment.audit_rate is not None:
+            report(Notice("warning: on a hosted network, an audit rate has an effect only if it is 0 or 1"))
     if _may_stop_early(request, plan):
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
         lines["stopping"] = (
