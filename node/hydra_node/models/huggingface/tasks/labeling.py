@@ -1,9 +1,12 @@
 """Text classification."""
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+import torch
 from torch import Tensor
+from torch.utils.hooks import RemovableHandle
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row
@@ -11,6 +14,8 @@ from hydra_node.models.draft import classification_loss
 from hydra_node.models.huggingface.tasks.base import Batch
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs
 from hydra_node.models.options import InvalidRequestError
+
+_READ_FIRST_TOKEN = ("bert", "roberta", "xlm-roberta", "camembert", "electra")
 
 
 class TextClassification(TextPreprocessor):
@@ -53,4 +58,19 @@ class TextClassification(TextPreprocessor):
 
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
-        return classification_loss(TextClassification.logits(model, batch), batch["label"])
+        with _first_token_only(model):
+            return classification_loss(TextClassification.logits(model, batch), batch["label"])
+
+
+def _first_token_only(model: Any) -> AbstractContextManager[object]:
+    """Return a context in which an encoder's last layer, once it has attended, computes only what the head reads.
+
+    That saves three quarters of the layer. Without gradients nothing changes, because the free baseline then averages
+    the states of all tokens.
+    """
+    if model.config.model_type not in _READ_FIRST_TOKEN or not torch.is_grad_enabled():
+        return nullcontext()
+    *_, projection = (module for name, module in model.named_modules() if name.endswith(".attention.output"))
+    # The projection receives the attention's result and the residual. All that follows treats each token by itself.
+    hook: RemovableHandle = projection.register_forward_pre_hook(lambda _, pair: tuple(each[:, :1] for each in pair))
+    return hook
