@@ -44,7 +44,10 @@ class CheckpointScorer:
         return cls(model, held_out.head(count), recipe, validation or Validation())
 
     def extend(self, curve: ValidationCurve, parameters: Vector, step: int) -> ValidationCurve:
-        """Load the `parameters` after `step` steps into the model, and add their point to a curve."""
+        """Score a checkpoint on the held-out samples, and return the validation curve with that result added.
+
+        `parameters` are the flat trainable weights after `step` optimizer steps. They replace the model's weights.
+        """
         program = self.model.program
         self.model.load(parameters)
         checkpoint = cid_of(b"".join(checkpoint_buffers(program, parameters, step)))

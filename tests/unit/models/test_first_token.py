@@ -13,6 +13,7 @@ from hydra_node.models.huggingface.tasks.labeling import TextClassification
 def test_the_gradient_is_that_of_the_whole_model_for_less_work(kind: str) -> None:
     sizes = {"hidden_size": 16, "intermediate_size": 64, "num_attention_heads": 2, "num_hidden_layers": 2}
     config = transformers.AutoConfig.for_model(kind, vocab_size=20, pad_token_id=1, **sizes)
+    # Evaluation mode turns dropout off, as jobs do. Otherwise the two gradients would have different masks.
     model = transformers.AutoModelForSequenceClassification.from_config(config).eval()
     batch = {"input": torch.randint(2, 20, (3, 12)), "label": torch.tensor([0, 1, 1])}
 

@@ -163,7 +163,10 @@ class Backlog:
         return [Replay(work.step, work.record, None, sum(work.samples.values()))]
 
     def admit(self, replays: Sequence[Replay]) -> None:
-        """Queue the result of `draw` for a new step. In a best-effort audit, the step replaces the candidate."""
+        """Queue the `replays` that `Backlog.draw` has chosen for a training step.
+
+        On a hosted network, only one drawn step waits for its replay. A newly drawn step takes the waiting one's place.
+        """
         if self.is_best_effort and replays:
             self.replays = [each for each in self.replays if each != self._candidate]
             self._candidate = replays[0]
@@ -199,7 +202,10 @@ class Backlog:
     # Exposure
 
     def on_checked(self, work: StepWork, now: float) -> None:
-        """Note the next step, after `admit` has received its draws."""
+        """Record the pay of a step that has passed its checks, and the time that the step's replays should take.
+
+        Both decide how far certificates may run ahead of the replays. Pass the step's replays to `admit` first.
+        """
         timing = self._timing
         if self.is_best_effort or not self.sampling.spec.audit_rate:
             return

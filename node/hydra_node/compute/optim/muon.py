@@ -27,7 +27,10 @@ _MIN_NORM = 1e-7
 
 
 def applies_to(name: str, shape: tuple[int, ...]) -> bool:
-    """Return whether Muon updates the parameter with this `name` and `shape`. AdamW updates all other parameters."""
+    """Return whether the Muon optimizer orthogonalizes the updates of a parameter with this `name` and `shape`.
+
+    That holds for the matrices of LoRA adapters of a rank up to MAX_RANK. Other parameters get AdamW's update.
+    """
     return _ADAPTER_NAME in name and len(shape) == 2 and min(shape) <= MAX_RANK and max(shape) >= _MIN_WIDTH
 
 

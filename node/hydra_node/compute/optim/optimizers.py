@@ -63,7 +63,7 @@ class Optimizer:
         return lr
 
     def _sgd(self, settings: SgdSpec, step: int, parameters: Vector, gradient: Vector) -> None:
-        """Apply `torch.optim.SGD`'s update (momentum: Polyak 1964)."""
+        """Update `parameters` in place by SGD with momentum (Polyak 1964), as `torch.optim.SGD` does."""
         lr = self._scheduled_lr(settings, step)
         factors = loops.SgdFactors(np.float32(lr), np.float32(settings.momentum), np.float32(settings.weight_decay))
         loops.run(loops.sgd, (parameters, gradient, self.slots["velocity"]), factors, self.threads)

@@ -101,7 +101,7 @@ class Crowd(NamedTuple):
         return apply_overrides(chosen.replace(seats=self._useful_seats(chosen)), overrides)
 
     def step_seconds(self, spec: EngineSpec, trainers: int) -> float:
-        """Return the time from one all-reduce to the next, if so many `trainers` of this crowd work on a job."""
+        """Estimate the seconds in which so many `trainers` compute, exchange and apply one step of the job `spec`."""
         computing = max(spec.global_batch / trainers, self.smallest_share) / self.samples_per_s
         updating = spec.parameters / estimate.PARAMETERS_PER_SECOND
         return computing + updating + self.exchange_seconds(spec, trainers)
@@ -114,7 +114,7 @@ class Crowd(NamedTuple):
         return estimate.LATENCY_SECONDS + max(sent_bytes / spec.min_link_speed, estimate.relay_seconds(spec, trainers))
 
     def _codecs(self, spec: EngineSpec) -> list[CodecName]:
-        """Return the codecs that suit these links, the finest first."""
+        """Return the formats in which trainers on this network may send gradients, the most precise first."""
         if self.links == "lan":
             return ["fp32", "int8"]
         # The noise of 4 bits would enter AdamW's second moment, and shrink its steps.
