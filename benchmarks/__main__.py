@@ -75,7 +75,7 @@ BENCHMARKS = (
     Benchmark("scale", "simulated swarms, DHTs and gas for up to 10,000 machines"),
     Benchmark("idle", "requests and start time of nodes on a public chain with 5,000 ended jobs"),
     Benchmark("decoding", "CPU time and stalls of the event loop under the worst inputs", options=("--repeats", "3")),
-    Benchmark("home_links", "a paid job on slow uplinks", reads=(data.SUPPORT_REQUESTS, data.PLAYS)),
+    Benchmark("home_links", "paid jobs in homes", reads=(data.SUPPORT_REQUESTS, data.PLAYS, data.READ_SENTENCES)),
     Benchmark(
         "finetune",
         "a paid fine-tune against plain transformers",

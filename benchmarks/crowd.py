@@ -10,24 +10,32 @@ is simulated. Every machine has one core, and is a straggler now and then.
 - `hydra` is the planner's job for 16 trainers, with its shares, codec and clipping. In the case `homes`, they have
   uplinks of 20 Mbit/s behind routers, and in `room` a wired LAN. One validator audits them, as on a hosted network.
 
-The crowd first takes the passes that the planner expects it to need. A second run takes more or fewer, and its figures
-are interpolated to the loss of `one`. `speedup` is the ratio of the times until the last step, which for the crowd must
-be certified. It leaves out downloads and the settlement. `settled_speedup` includes the validator's last replays.
+The crowd first takes the passes that the planner expects it to need. Further runs take more or fewer, until two of them
+enclose the loss of `one`, to which the figures are interpolated. A crowd that never reaches it has a speedup of 0.
+
+- `speedup` is the ratio of the times until the last step, which for the crowd must be certified. It leaves out
+  downloads and the settlement.
+- `settled_speedup` includes the validator's last replays.
+- `closed_speedup` is `speedup` if no router opens a port, so that one relay carries 30% of the traffic and not 13%.
+
+Each case trains about three times as many samples as `one`. With enough cores, `one` and the cases run side by side.
 """
 
 import argparse
 import math
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 from typing import NamedTuple
 
+import joblib
 import numpy as np
 import torch
 
 from benchmarks.support import lockstep_swarm, result, swarm_time
+from benchmarks.support.virtual_committee import Simulation
 from harness import recognizers
 from harness.offline import offline_ipfs
 from hydra_node.chain.finality import HOSTED_CHAIN
@@ -43,8 +51,9 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.hyperparameters import ADAMW, Defaults, finetuning_defaults, optimizer_fields
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import SPEECH_MODEL, Task
+from hydra_node.protocol.jobs.estimate import UNPUNCHED_SHARE
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
-from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, LinkKind
+from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -57,10 +66,11 @@ ADAPTERS = TrainingOptions(lora=16)  # the default for whisper-tiny
 MUON_DEFAULTS = finetuning_defaults(Task.TRANSCRIPTION, ADAPTERS, width=384)
 ADAMW_DEFAULTS = replace(MUON_DEFAULTS, lr=2e-3, optimizer=ADAMW)
 SHORT_RUN = 0.15  # of the samples
-SECOND_RUN = 1.35  # the factor between the lengths of the crowd's two runs
+LENGTH_FACTOR = 1.35  # between two successive runs of the crowd
+MAX_RUNS = 3
 JITTER = 0.05  # the standard deviation of a contribution's log time
 STRAGGLER_CHANCE, STRAGGLER_SLOWDOWN = 0.01, 2.0
-UNITS = {"seconds": "s", "speedup": "x", "settled_speedup": "x", "loss": "nats"}
+UNITS = {"seconds": "s", "loss": "nats", **dict.fromkeys(("speedup", "settled_speedup", "closed_speedup"), "x")}
 
 
 class Run(NamedTuple):
@@ -71,27 +81,21 @@ class Run(NamedTuple):
     loss: float
     steps: list[list[float]]
 
+    @property
+    def samples(self) -> int:
+        return self.spec.steps * self.spec.global_batch
+
 
 @dataclass
 class Trial:
-    """The jobs on one unpacked archive, `data`."""
+    """The jobs on one unpacked archive, `data`. All share the program that `job create --local` has `planned`."""
 
     ipfs: IpfsClient
     data: Path
-    epochs: float
-    model: str
+    planned: JobPlan
 
-    @cached_property
-    def planned(self) -> JobPlan:
-        """The plan of `job create --local`, whose program all runs share."""
-        folder = str(self.data / "train")
-        options = replace(ADAPTERS, epochs=self.epochs)
-        request = JobRequest(model=self.model, data=folder, training=options)
-        return plan(request, JobInputs({folder: folder}, None, []), self.ipfs, _ignore, publishes=False)
-
-    @cached_property
-    def reference(self) -> Run:
-        """One machine's best job."""
+    def train_alone(self) -> Run:
+        """Run one machine's best job."""
         alone = self.planned.spec
         samples = alone.steps * alone.global_batch
         choices = [(defaults, batch) for defaults in (ADAMW_DEFAULTS, MUON_DEFAULTS) for batch in (8, 16)]
@@ -101,35 +105,42 @@ class Trial:
         defaults, batch = choices[int(np.argmin(losses))]
         return self.train(resized(alone, defaults, batch, samples), 1)
 
-    def figures(self, links: LinkKind) -> Iterator[tuple[str, str, float]]:
-        """Yield the contender, the metric and the value of each figure for a crowd on these `links`."""
-        reference = self.reference
-        seconds_alone = float(np.sum(reference.steps))
-        yield from (("one", "seconds", seconds_alone), ("one", "loss", reference.loss))
-        yield "one", "character_error", self._reference_error
-
-        crowd = self.planned.crowd._replace(links=links, size=CROWD_SEATS)
+    def train_crowd(self, crowd: Crowd, reference: Callable[[], Run]) -> list[Run]:
+        """Return the last two runs of a search for the length at which a crowd's job has the loss of `reference`."""
         spec = crowd.plan(self.planned.spec, MUON_DEFAULTS, TrainingOptions(), overrides={})
-        first = self.train(spec, spec.seats)
-        samples = spec.steps * spec.global_batch * (SECOND_RUN if first.loss > reference.loss else 1 / SECOND_RUN)
-        second = self.train(resized(spec, MUON_DEFAULTS, spec.global_batch, samples), spec.seats)
-        runs = (first, second)
-        position = (first.loss - reference.loss) / (first.loss - second.loss)
-        if not 0 <= position <= 1:
-            print("the crowd's two losses do not enclose that of one machine, so its figures are extrapolated")
+        runs = [self.train(spec, spec.seats)]
+        target = reference().loss
+        is_too_short = runs[0].loss > target
+        while len(runs) < MAX_RUNS and (runs[-1].loss > target) == is_too_short:
+            samples = runs[-1].samples * (LENGTH_FACTOR if is_too_short else 1 / LENGTH_FACTOR)
+            runs.append(self.train(resized(spec, MUON_DEFAULTS, spec.global_batch, samples), spec.seats))
+        return runs[-2:]
 
-        def at_equal_loss(values: Sequence[float]) -> float:
-            """The loss is about linear in the logarithm of the samples."""
-            return float(values[0] * (values[1] / values[0]) ** position) if all(values) else max(values)
+    def compare(self, crowd: Crowd, runs: Sequence[Run], reference: Run) -> dict[str, float]:
+        """Return a crowd's figures at the loss of one machine's `reference`, from two of the crowd's `runs`."""
+        better, worse = sorted(runs, key=lambda run: run.loss)
+        if better.loss > reference.loss:
+            return {"speedup": 0.0, "loss": better.loss, "character_error": self.character_error(better)}
+        # If even the shorter run is good enough, it counts as it is.
+        position = min(1.0, (reference.loss - better.loss) / (worse.loss - better.loss))
 
-        timings = [swarm_time.simulate(run.spec, crowd, run.steps, HOSTED_CHAIN) for run in runs]
-        seconds = at_equal_loss([timing.certified_at for timing in timings])
-        passes = [run.spec.steps * run.spec.global_batch / self.planned.train for run in runs]
-        yield "hydra", "seconds", seconds
-        yield "hydra", "epochs", at_equal_loss(passes)
-        yield "hydra", "speedup", seconds_alone / seconds
-        yield "hydra", "settled_speedup", seconds_alone / at_equal_loss([timing.now for timing in timings])
-        yield "hydra", "character_error", at_equal_loss([self.character_error(run) for run in runs])
+        def at_equal_loss(figure: Callable[[Run], float]) -> float:
+            return (1 - position) * figure(better) + position * figure(worse)
+
+        def timing(run: Run, **links: float) -> Simulation:
+            return swarm_time.simulate(run.spec, crowd, run.steps, HOSTED_CHAIN, **links)
+
+        seconds_alone = float(np.sum(reference.steps))
+        seconds = at_equal_loss(lambda run: timing(run).certified_at)
+        closed_seconds = at_equal_loss(lambda run: timing(run, relayed_share=UNPUNCHED_SHARE).certified_at)
+        return {
+            "seconds": seconds,
+            "epochs": at_equal_loss(lambda run: run.samples / self.planned.train),
+            "speedup": seconds_alone / seconds,
+            "settled_speedup": seconds_alone / at_equal_loss(lambda run: timing(run).now),
+            "closed_speedup": seconds_alone / closed_seconds,
+            "character_error": at_equal_loss(self.character_error),
+        }
 
     def train(self, spec: TrainingSpec, trainers: int) -> Run:
         """Run a job with so many `trainers`."""
@@ -143,14 +154,15 @@ class Trial:
         model = build_model_within_memory(program)
         model.gradient(train.draw_first(spec, spec.global_batch))  # loads the kernels
         optimizer = f"{spec.optimizer.name} at {spec.optimizer.lr:g}"
-        print(f"{trainers} cores: {spec.steps} steps of {spec.global_batch}, {optimizer}, {spec.codec}", flush=True)
+        name = f"{trainers} cores, {spec.steps} steps of {spec.global_batch}, {optimizer}, {spec.codec}"
         steps = []
-        for seconds in lockstep_swarm.train(model, train, trainers, slowdown):
+        for seconds in lockstep_swarm.train(model, train, [trainers] * spec.steps, slowdown):
             steps.append(seconds)
             if len(steps) % math.ceil(spec.steps / 5) == 0:
-                print(f"  step {len(steps)}", flush=True)
+                print(f"{name}: step {len(steps)}", flush=True)
         loss = evaluate_model(model, validation).loss
-        print(f"  validation loss {loss:.4f}", flush=True)
+        computed, waited_for = np.sum(steps), np.max(steps, axis=1).sum()
+        print(f"{name}: validation loss {loss:.4f}; {computed:.0f} CPU s, {waited_for:.0f} s in turn", flush=True)
         return Run(spec, self.ipfs.add(checkpoint_buffers(program, model.parameters, spec.steps)), loss, steps)
 
     def character_error(self, run: Run) -> float:
@@ -160,9 +172,11 @@ class Trial:
             [outcome] = measure(self.ipfs, found.contenders(with_alternative=False), holdout, _ignore)
         return outcome.overall.score.value
 
-    @cached_property
-    def _reference_error(self) -> float:
-        return self.character_error(self.reference)
+
+def plan_alone(ipfs: IpfsClient, folder: Path, model: str, epochs: float) -> JobPlan:
+    """Return the plan of `job create --local` for the recordings in a `folder`."""
+    request = JobRequest(model=model, data=str(folder), training=replace(ADAPTERS, epochs=epochs))
+    return plan(request, JobInputs({str(folder): str(folder)}, None, []), ipfs, _ignore, publishes=False)
 
 
 def resized(spec: TrainingSpec, defaults: Defaults, batch: int, samples: float) -> TrainingSpec:
@@ -186,14 +200,28 @@ def main(argv: Sequence[str] | None = None) -> None:
     MODE.announce()
     allocator.retain_freed_memory()
     torch.set_num_threads(1)
-    rows = []
-    with tempfile.TemporaryDirectory() as scratch, offline_ipfs(Path(scratch)) as ipfs:
-        trial = Trial(ipfs, recognizers.unpack(options.archive, Path(scratch, "data")), options.epochs, options.model)
-        for case in options.cases:
-            for contender, metric, value in trial.figures(CASES[case]):
-                print(f"{case:<8}{contender:<8}{metric:<17}{value:10.3f}", flush=True)
-                rows.append(result.row(case, contender, metric, UNITS.get(metric, ""), [value]))
-                result.write(options.json, "crowd", rows, ("torch", "transformers"), mode=MODE)
+    rows: list[result.Row] = []
+
+    def report(case: str, contender: str, figures: dict[str, float]) -> None:
+        for metric, value in figures.items():
+            print(f"{case:<8}{contender:<8}{metric:<17}{value:10.3f}", flush=True)
+            rows.append(result.row(case, contender, metric, UNITS.get(metric, ""), [value]))
+        result.write(options.json, "crowd", rows, ("torch", "transformers"), mode=MODE)
+
+    cores = joblib.cpu_count()
+    with tempfile.TemporaryDirectory() as scratch, offline_ipfs(Path(scratch)) as ipfs, ThreadPool(cores) as pool:
+        data = recognizers.unpack(options.archive, Path(scratch, "data"))
+        trial = Trial(ipfs, data, plan_alone(ipfs, data / "train", options.model, options.epochs))
+        crowds = {case: trial.planned.crowd._replace(links=CASES[case], size=CROWD_SEATS) for case in options.cases}
+        # The pool works in order, so the crowds cannot occupy every thread while they wait for the reference.
+        alone = pool.apply_async(trial.train_alone)
+        searches = {case: pool.apply_async(trial.train_crowd, (crowd, alone.get)) for case, crowd in crowds.items()}
+        reference = alone.get()
+        figures = {"seconds": float(np.sum(reference.steps)), "loss": reference.loss}
+        figures["character_error"] = trial.character_error(reference)
+        for case, search in searches.items():
+            report(case, "one", figures)
+            report(case, "hydra", trial.compare(crowds[case], search.get(), reference))
 
 
 if __name__ == "__main__":

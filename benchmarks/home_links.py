@@ -1,25 +1,24 @@
-"""Paid, audited jobs on home links, against one machine and hivemind.
+"""Paid, audited jobs on home links, against a simulation and hivemind.
 
-    python -m benchmarks.home_links --seed N --json OUT [--case homes|lora|scratch] [options of job create, for lora]
+    python -m benchmarks.home_links --seed N --json OUT [--case homes|lora|scratch] [options of job create]
 
 The job runs through the command line on a private devnet, with one network namespace per host (`harness.networks`).
 The validator has 20 Mbit/s. The sponsor and the bootstrap peer share a server. Downlinks and the chain's RPC are not
 throttled, and RPC traffic is not counted. Requires Linux and root.
 
-`homes` asks whether six homes beat one. They fine-tune a pretrained encoder with LoRA, and the planner chooses the
-rest. Each has `--cpu-limit 0.2`, a 20 Mbit/s uplink and its own NAT router (`harness.homes`), of which three offer
-UPnP. It needs two idle cores, nftables and miniupnpd.
+`homes` checks the simulation on which `benchmarks.crowd` rests. Six homes train a speech recognizer for one epoch, and
+the planner chooses the rest. Each has `--cpu-limit 0.2`, a 20 Mbit/s uplink and its own NAT router (`harness.homes`),
+of which three offer UPnP. One trainer is killed when half of the steps are done, and another is paused after three
+quarters. Both return after the last step, for their pay. It needs two idle cores, nftables and miniupnpd.
 
-- `speedup` is the time that `one` trainer needs to reach the job's final held-out loss, over the job's wall time from
-  the start of its first step to the end of its last. `one` runs the job that the planner makes for a single
-  trainer, and is charged only its CPU time at a fifth of a core. If it never reaches that loss, its whole job counts.
-- `throughput` is the ratio of the samples per second, whatever the loss.
-- `simulated` has the `training` time that `support.swarm_time` predicts for the same job.
+- `training` is the wall time from the start of the first step to the end of the last. For `simulated`, it is what
+  `support.swarm_time` predicts for the same job and the same departures.
+- `pause` is the time from the request until the trainer has left the job.
 - `relayed` is the bytes that any peer has relayed, over all that hosts have sent, both from the first step on.
   `relayed_download` is the bytes relayed before that, while connections were still finding their direct paths.
 
 In the other cases, four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the
-last is behind NAT. `lora` fine-tunes the same encoder, and `scratch` trains a byte-level GPT-2. Both take a few steps
+last is behind NAT. `lora` fine-tunes a text encoder, and `scratch` trains a byte-level GPT-2. Both take a few steps
 with large batches, and say nothing about the quality of the model.
 
 - `utilization` is the trainers' CPU time for committed contributions over the time that the steps would take with a
@@ -59,35 +58,31 @@ from rich.console import Console
 
 from benchmarks.allreduce import run
 from benchmarks.support import lockstep_swarm, result, swarm_time
-from benchmarks.support.lone_trainer import learning_curve, seconds_to_reach
 from benchmarks.support.utilization import StepTime, Work, step_time, utilization
 from benchmarks.workers import WORKERS
 from examples.demo import workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults, with_keys
 from examples.demo.program import run as run_until_interrupted
 from examples.demo.screen import Screen
-from harness.data import PLAYS, SUPPORT_REQUESTS, find
+from harness import recognizers
+from harness.data import PLAYS, READ_SENTENCES, SUPPORT_REQUESTS, find
 from harness.homes import Home, Homes, Public, relayed_bytes
 from harness.networks import Link, Network, SlowLinks
 from harness.offline import offline_ipfs
-from harness.planning import store_program
 from harness.processes import receive
-from harness.single_process import evaluate
-from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.workload import ComputeTiming
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
-from hydra_node.datasets import importing
-from hydra_node.datasets.readers import ReadOptions
+from hydra_node.daemon import pause
 from hydra_node.devnet.chains import CHAIN_ID
 from hydra_node.errors import HydraError
-from hydra_node.models.compiler import draft_model
+from hydra_node.events import Topic
 from hydra_node.models.huggingface.base_model import locate
-from hydra_node.models.options import TrainingOptions
-from hydra_node.protocol.jobs.job import final_checkpoint
-from hydra_node.roles.sponsor.jobs.crowd import Crowd
+from hydra_node.models.recipe import SPEECH_MODEL
+from hydra_node.roles.sponsor.jobs.crowd import MIN_SEATS, Crowd
 from hydra_node.system import allocator
+from hydra_node.system.processes import KILL
 
 MODE = result.Mode.PAID
 MBIT = 1e6 / 8
@@ -97,9 +92,11 @@ COUNT = len(TRAINERS)
 HOMES = tuple(Home(rate=20 * MBIT, upnp=index % 2 == 0) for index in range(6))
 HOMES_RTT = 0.04
 CPU_LIMIT = 0.2
+KILLED, PAUSED = "trainer-5", "trainer-4"
+KILLED_AFTER, PAUSED_AFTER = 0.5, 0.75  # of the steps
 LORA_RANK = 8
-TIMED_STEPS = 3  # from which the job is simulated
-CASES = ("homes", "lora", "scratch")
+DATA_OPTIONS = {"homes": "speech", "lora": "data", "scratch": "text"}
+CASES = tuple(DATA_OPTIONS)
 BATCHES = {"lora": 2304, "scratch": 19_200}
 """The default samples per step, over all trainers."""
 ROW = 33
@@ -111,11 +108,10 @@ LOW_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/sel
 TRAFFIC_SECONDS = 0.5  # between two readings of the counters
 HIVEMIND_ROUNDS = 3
 UNITS = {
-    "loss": "nats",
     "bytes": "B",
     "download_bytes": "B",
     "relayed_download": "B",
-    **dict.fromkeys(("time", "training", *StepTime._fields), "s"),
+    **dict.fromkeys(("time", "training", "pause", *StepTime._fields), "s"),
 }
 
 screen = Screen(Console(stderr=True, force_terminal=False))
@@ -143,16 +139,14 @@ class Trained(NamedTuple):
     Attributes:
         spec: As the planner made it.
         samples_per_s: The speed of one core, as the planner measured it.
-        checkpoint: The final model.
         samples: Those in certified steps.
         timings: For each step, those of its contributions by the trainer's host.
-        seconds: From the start of the first step until every trainer has applied the last.
+        seconds: From the start of the first step until a trainer has applied the last.
         sent: The bytes that all hosts have sent from the first step to the settlement.
     """
 
     spec: TrainingSpec
     samples_per_s: float
-    checkpoint: bytes
     samples: int
     timings: list[dict[int, ComputeTiming]]
     seconds: float
@@ -246,10 +240,12 @@ async def run_job(
         named = [cluster.addresses[node.name] for node in trainers]
         await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"), trainer=named, links="home")
         await cluster.until(sample_traffic, "the first step")
-        outcome = await cluster.finish()
-        sent, ended = list(network.sent), time.time()
         plan = await cluster.event(SPONSOR, "plan")
         spec = parse(json.dumps(plan["spec"]).encode())
+        if isinstance(network, Homes):
+            report.add("hydra", pause=await leave_and_return(cluster, spec.steps))
+        outcome = await cluster.finish()
+        sent, ended = list(network.sent), time.time()
         timings = committed_work(cluster, outcome)
         started = min(timing.started for timing in timings[0].values())
         download = max((count for at, count in traffic if at <= started), default=0)
@@ -267,11 +263,33 @@ async def run_job(
             download_bytes=download,
             time=ended - opened,
         )
-        model = await final_checkpoint(cluster.client, cluster.ipfs, outcome.job)
-        checkpoint = await asyncio.to_thread(cluster.ipfs.cat, model)
         samples = sum(each.samples for each in accounts)
-        seconds = finished_at[-1] - started
-        return Trained(spec, plan["samples_per_s"], checkpoint, samples, timings, seconds, sum(sent) - download)
+        seconds = finished_at[0] - started
+        return Trained(spec, plan["samples_per_s"], samples, timings, seconds, sum(sent) - download)
+
+
+async def leave_and_return(cluster: Cluster, steps: int) -> float:
+    """Kill one trainer and pause another until the job's last step is done. Return the seconds that the pause took."""
+    witness = cluster[cluster.trainers[0].name]
+
+    async def until_done(share: float) -> None:
+        wanted = int(share * steps)
+        await cluster.until(lambda: (witness.last("step") or {})["step"] + 1 >= wanted, f"step {wanted}")
+
+    await until_done(KILLED_AFTER)
+    cluster.may_fail.add(KILLED)
+    cluster[KILLED].send_signal(KILL)
+
+    await until_done(PAUSED_AFTER)
+    requested_at = time.monotonic()
+    pause.begin(cluster.folder / PAUSED, pause.Pause())
+    await cluster.event(PAUSED, Topic.PAUSED)
+    pause_seconds = time.monotonic() - requested_at
+
+    await cluster.event(witness.name, "trained")
+    pause.end(cluster.folder / PAUSED)
+    await cluster.kill_and_restart(KILLED)
+    return pause_seconds
 
 
 def committed_work(cluster: Cluster, outcome: Outcome) -> list[dict[int, ComputeTiming]]:
@@ -297,53 +315,35 @@ def relayed_since(folder: Path, since: float) -> int:
 
 
 def simulate_homes(folder: Path, trained: Trained) -> float:
-    """Return the seconds that the six homes should take, from the CPU time of a few steps in this process."""
+    """Return the seconds that the six homes should take, from the CPU time of the same job in this process."""
+    spec = trained.spec
+    departures = [int(share * spec.steps) for share in (KILLED_AFTER, PAUSED_AFTER)]
+    present = [len(HOMES) - sum(step >= left_at for left_at in departures) for step in range(spec.steps)]
     with offline_ipfs(folder / SPONSOR) as ipfs:
-        program = open_program(ipfs, trained.spec)
-        training, _ = open_samples(ipfs, program).split(trained.spec)
-        steps = lockstep_swarm.train(build_model_within_memory(program), training, len(HOMES))
-        next(steps)  # loads the kernels
-        costs = list(itertools.islice(steps, TIMED_STEPS))
+        program = open_program(ipfs, spec)
+        training, _ = open_samples(ipfs, program).split(spec)
+        model = build_model_within_memory(program)
+        model.gradient(training.draw_first(spec, spec.global_batch))  # loads the kernels
+        steps = list(lockstep_swarm.train(model, training, present))
     crowd = Crowd("home", trained.samples_per_s)
-    return swarm_time.simulate(trained.spec, crowd, costs, CHAIN_ID, cpu_limit=CPU_LIMIT).trained_at
+    return swarm_time.simulate(spec, crowd, steps, CHAIN_ID, cpu_limit=CPU_LIMIT).trained_at
 
 
 def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
-    """Compare six homes with one of them."""
-    options = [f"--model={arguments.model}", f"--data={arguments.data}", f"--seed={arguments.seed}"]
-    options += [f"--lora={LORA_RANK}", f"--min-trainers={len(HOMES)}"]
+    """Compare six homes with their simulation."""
+    clips = recognizers.unpack(arguments.speech, folder / "speech").absolute() / "train"
+    defaults = (f"--data={clips}", "--epochs=1", f"--seed={arguments.seed}", f"--min-trainers={MIN_SEATS}")
     os.environ["HYDRA_LOG"] = "info"  # at which peers log what they relay
     with Homes([*HOMES, Public(VALIDATOR.rate), Public()], rtt=HOMES_RTT) as network:
         limit = (f"--cpu-limit={CPU_LIMIT}", "--threads=1")
         trainers = [Node(f"trainer-{host + 1}", limit, wrapper=network.within(host)) for host in range(len(HOMES))]
-        trained = train(network, folder, trainers, options, report)
+        trained = train(network, folder, trainers, with_defaults(arguments.create, *defaults), report)
     started = min(timing.started for timing in trained.timings[0].values())
     relayed = relayed_since(folder, started)
     report.add("hydra", relayed=relayed / trained.sent, relayed_download=relayed_since(folder, 0.0) - relayed)
     report.add("hydra", training=trained.seconds, samples=trained.samples)
+    note("simulating the same job")
     report.add("simulated", training=simulate_homes(folder, trained))
-
-    with offline_ipfs(folder / SPONSOR) as ipfs:
-        note("planning the same job for one trainer")
-        alone = TrainingOptions(lora=LORA_RANK, min_trainers=1, seed=arguments.seed)
-        dataset = importing.create(ipfs, str(arguments.data), ReadOptions(), license_name="unknown", report=note)
-        spec = store_program(ipfs, draft_model(ipfs, arguments.model, dataset, alone, note), alone)
-        assert spec.validation_split == trained.spec.validation_split, "both must hold out the same samples"
-        program = open_program(ipfs, spec)
-        training, validation = open_samples(ipfs, program).split(spec)
-        loss = evaluate(program, read_checkpoint(program, trained.checkpoint), validation).loss
-        report.add("hydra", loss=loss)
-        curve = []
-        for progress in learning_curve(program, training, validation):
-            note(f"one trainer: held-out loss {progress.loss:.4f} after {progress.samples:,} samples")
-            curve.append(progress)
-
-    report.details[report.case]["one"] = {"spec": spec.to_dict(), "curve": [each._asdict() for each in curve]}
-    end = curve[-1]
-    whole_job = end.cpu_seconds / CPU_LIMIT
-    report.add("one", loss=end.loss, training=whole_job, samples=end.samples)
-    speedup = seconds_to_reach(curve, loss) / CPU_LIMIT / trained.seconds
-    report.add("hydra", speedup=speedup, throughput=(trained.samples / trained.seconds) / (end.samples / whole_job))
 
 
 def run_unequal_links(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
@@ -405,8 +405,9 @@ def parse_arguments() -> argparse.Namespace:
     add("--seed", type=int, default=1)
     add("--json", type=Path, default=Path("build/bench-home_links.json"), help="result file")
     add("--case", choices=CASES, action="append", help="default: all")
-    add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for homes and lora")
-    add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for homes and lora")
+    add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for lora")
+    add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for lora")
+    add("--speech", type=Path, default=find(READ_SENTENCES), help="an archive as for benchmarks.recognizer, for homes")
     add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
     add("--spec", type=json.loads, default={}, help="a job file's [spec] table as JSON; for scratch")
     add("--steps", type=int, default=20)
@@ -415,12 +416,13 @@ def parse_arguments() -> argparse.Namespace:
     add("--others", default=os.environ.get("HYDRA_OTHERS", ""), help=result.OTHERS)
     arguments, create = parser.parse_known_args()
     arguments.create, arguments.case = create, arguments.case or list(CASES)
-    if arguments.steps < 2 or (create and "lora" not in arguments.case):
-        parser.error("--steps must be at least 2, and only lora takes options of job create")
+    if arguments.steps < 2 or (create and arguments.case not in (["homes"], ["lora"])):
+        parser.error("--steps must be at least 2, and options of job create need the single --case homes or lora")
     for case in arguments.case:
-        option, path = ("--text", arguments.text) if case == "scratch" else ("--data", arguments.data)
+        option = DATA_OPTIONS[case]
+        path = getattr(arguments, option)
         if path is None or not path.exists():
-            parser.error(f"{case} has no data; pass {option}, run `make data`, or choose another --case")
+            parser.error(f"{case} has no data; pass --{option}, run `make data`, or choose another --case")
     return arguments
 
 
@@ -431,9 +433,10 @@ def main() -> None:
     report = Report(arguments.json, arguments.seed)
     if not arguments.others and arguments.case != ["homes"]:
         report.details["absent"]["hivemind"] = "pass an interpreter that has it with --others"
-    if arguments.case != ["scratch"]:
-        locate(arguments.model, note)
-        os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub
+    for case, model in (("homes", SPEECH_MODEL), ("lora", arguments.model)):
+        if case in arguments.case:
+            locate(model, note)
+    os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub
     with workspace.locked(arguments.json) as root:
         for case in arguments.case:
             report.case, folder = case, root / case

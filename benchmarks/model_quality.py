@@ -149,7 +149,7 @@ class Trial:
         program = open_program(self.ipfs, spec)
         train, validation = open_samples(self.ipfs, program).split(spec)
         model = build_model_within_memory(program)
-        steps = lockstep_swarm.train(model, train, min(volunteers, spec.seats))
+        steps = lockstep_swarm.train(model, train, [min(volunteers, spec.seats)] * spec.steps)
         milestones = {math.ceil(spec.steps * part / EVALUATIONS) for part in range(EVALUATIONS + 1)}
         spacing = checkpoint_spacing(spec, len(validation), stops_early=True)
         scorer = CheckpointScorer.of(self.ipfs, model)

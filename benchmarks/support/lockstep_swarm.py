@@ -1,7 +1,7 @@
 """Trainers in one process, with the shares, engine, codec, clipping and optimizer of a paid job, and no network."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
@@ -20,14 +20,14 @@ from hydra_node.compute.optim import optimizers
 
 
 def train(
-    model: FlatModel, samples: SampleSource, trainers: int, slowdown: Callable[[], float] | None = None
+    model: FlatModel, samples: SampleSource, trainers: Sequence[int], slowdown: Callable[[], float] | None = None
 ) -> Iterator[list[float]]:
     """Take all steps of a model's job on its training split. After each step, the model holds the new parameters.
 
     Args:
         model: Holds the job's initial parameters.
         samples: The training split.
-        trainers: The number of equal machines.
+        trainers: For each step, the number of equal machines that take part.
         slowdown: Returns the factor by which a trainer's next contribution takes longer than its CPU time. With it, the
             job's own batch policy reacts to the times. Without it, shares are equal, and the result is reproducible.
 
@@ -39,22 +39,22 @@ def train(
     sampler = Sampler(spec.seed, len(samples))
     policy = spec.shares if slowdown else "equal"
     planner = Planner(policy, spec.global_batch, program.manifest.granularity, SampleCosts.of(program))
-    members = tuple(map(str, range(trainers)))
     state = TrainState.start(spec, model)
     reports: dict[str, Telemetry] = {}
-    waited = dict.fromkeys(members, 0.0)
-    for step in range(spec.steps):
+    waited: dict[str, float] = {}
+    for step, count in enumerate(trainers):
+        members = tuple(map(str, range(count)))
         shares = planner.plan(state.sampler_state, members, reports)
         sent, counts, seconds = [], [], dict.fromkeys(members, 0.0)
         for member, ranges in shares.items():
             if ranges:
-                started = time.process_time()
+                started = time.thread_time()
                 computed = contribution(model, samples.draw(sampler, ranges))
                 sent.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
                 counts.append(length(ranges))
-                seconds[member] = (time.process_time() - started) * (slowdown() if slowdown else 1)
+                seconds[member] = (time.thread_time() - started) * (slowdown() if slowdown else 1)
             own = seconds[member]
-            reports[member] = Telemetry(planner.work(ranges), own, waited[member], observed_seconds=own)
+            reports[member] = Telemetry(planner.work(ranges), own, waited.get(member, 0.0), observed_seconds=own)
         waited = {member: max(seconds.values()) - own for member, own in seconds.items()}
 
         factors = vectors.clip_factors(list(map(optimizers.norm, sent)), counts, spec.clip, spec.max_grad_norm)

@@ -15,7 +15,13 @@ HYDRA = 10**18
 
 
 def simulate(
-    spec: TrainingSpec, crowd: Crowd, steps: Sequence[Sequence[float]], chain_id: int, *, cpu_limit: float = 1.0
+    spec: TrainingSpec,
+    crowd: Crowd,
+    steps: Sequence[Sequence[float]],
+    chain_id: int,
+    *,
+    cpu_limit: float = 1.0,
+    relayed_share: float = estimate.RELAYED_SHARE,
 ) -> Simulation:
     """Return the finished simulation of a job with one validator, which has a whole core.
 
@@ -27,13 +33,14 @@ def simulate(
         steps: For some steps of the job, the seconds that each trainer computes on a whole core.
         chain_id: The chain, whose clock says whether trainers wait for the validator's replays.
         cpu_limit: The part of a core that each trainer has.
+        relayed_share: The part of the traffic between homes that finds no direct path.
     """
     trainers = len(steps[0])
     computing = statistics.fmean(map(max, steps)) / cpu_limit
     applying = spec.parameters / estimate.PARAMETERS_PER_SECOND
     exchange = crowd.exchange_seconds(spec.replace(min_link_speed=int(UPLINK_SPEED)), trainers)
     if crowd.links == "home":  # faster homes get no faster relay
-        exchange = max(exchange, estimate.LATENCY_SECONDS + estimate.relay_seconds(spec, trainers))
+        exchange = max(exchange, estimate.LATENCY_SECONDS + estimate.relay_seconds(spec, trainers, relayed_share))
     replaying = statistics.fmean(map(sum, steps))
     # The simulation adds the time that a whole core needs to apply a step.
     rest = computing + exchange + applying / cpu_limit - applying

@@ -31,6 +31,7 @@ class Defaults:
     applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
     typical L2 norm of one sample's gradient, where that is known. If there is a `max_lr`, a large batch raises
     the rate up to that. `optimizer` has the optimizer's name and any settings that differ from its usual ones.
+    One machine's batch grows with the data up to `max_batch`; only a crowd's planner goes beyond that.
     """
 
     epochs: float
@@ -40,6 +41,7 @@ class Defaults:
     short_job_lr: float = 0.0
     sample_grad_norm: float = math.inf
     max_lr: float = 0.0
+    max_batch: int = MAX_DEFAULT_BATCH
     optimizer: Mapping[str, Any] = field(default_factory=lambda: ADAMW)
 
 
@@ -63,11 +65,12 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
 def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
     if task is Task.CAUSAL_LM:
         return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
+    # Clips take so long that fewer steps would save one machine nothing, and larger batches learn less from each clip.
     if options.lora and options.lora <= muon.MAX_RANK:
         lr = min(3e-3, 1.15 / width)
-        return Defaults(5, 16, lr, 200, max_lr=2 * lr, optimizer=MUON)
+        return Defaults(5, 16, lr, 200, max_lr=2 * lr, max_batch=32, optimizer=MUON)
     lr = min(2e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width)
-    return Defaults(5, 16, lr, 200, max_lr=lr)
+    return Defaults(5, 16, lr, 200, max_lr=lr, max_batch=32)
 
 
 def _text_adapter_defaults(width: int) -> Defaults:
@@ -141,11 +144,11 @@ def schedule(
     batch = options.batch or min(_default_batch(options, defaults), train)
     total = train * options.epochs if options.epochs else _default_samples(defaults, batch, train, repeats)
     if not options.batch and not options.steps:
-        batch = max(batch, min(_critical_batch(total), train))
+        batch = max(batch, min(_critical_batch(total), train, defaults.max_batch))
         if options.browsers:
             batch = max(batch, min(options.min_trainers * phones.AMPLE_SHARE, int(total / MIN_STEPS)))
         affordable_steps = max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters))
-        while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= affordable_steps:
+        while batch < defaults.max_batch and total / (2 * batch) >= affordable_steps:
             batch *= 2
     steps = options.steps or math.ceil(total / batch)
     return {

@@ -13,7 +13,9 @@ from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS, PUBLIC_CLOCK, Clock, max_segment_steps, segment_steps
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
-RELAYED_SHARE = 0.3  # of the traffic between homes: hole punching fails for about so many pairs in the IPFS network
+UNPUNCHED_SHARE = 0.3  # of the pairs that need hole punching in the IPFS network (Trautwein et al., arXiv 2510.27500)
+OPEN_PORT_SHARE = 1 / 3  # of the homes, by UPnP or by hand; an assumption, see decision 0209
+RELAYED_SHARE = UNPUNCHED_SHARE * (1 - OPEN_PORT_SHARE) ** 2  # of the pairs of homes: one open port is enough
 LAN_LATENCY_SECONDS = 0.1  # of the same rounds on a LAN, with their signatures and writes to disk
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # the rate at which one process exchanges, hashes, stores and updates parameters

@@ -11,7 +11,7 @@ from hydra_node.models import phones
 from hydra_node.models.hyperparameters import FROM_SCRATCH, apply_overrides, finetuning_defaults, schedule
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.protocol.jobs.estimate import estimate
+from hydra_node.protocol.jobs.estimate import estimate, relay_seconds
 from hydra_node.roles.sponsor.jobs.crowd import MIN_WORTH, Crowd, LinkKind, worth
 from tests.support.training.digits import digits_spec
 
@@ -87,6 +87,13 @@ def test_one_machine_keeps_its_own_job() -> None:
     assert planned == alone.replace(seats=1)
 
 
+@pytest.mark.parametrize("rows", [4616, 36_000])
+def test_one_machine_does_not_pay_for_a_large_batch_of_speech(rows: int) -> None:
+    alone, planned = plans(SMALL, rows)
+    assert alone.global_batch == 32 < planned.global_batch
+    assert samples(planned) > samples(alone)
+
+
 def test_the_sponsors_choices_stay() -> None:
     assert plans(TINY, 860, batch=20)[1].global_batch == 20
     assert plans(TINY, 860, steps=700)[1].steps == 700
@@ -105,7 +112,9 @@ def test_the_seats_hold_the_trainers_that_must_start() -> None:
 def test_a_large_swarm_takes_longer_because_it_shares_a_relay() -> None:
     few, many = (SPEC.replace(min_trainers=n, seats=n, global_batch=16 * n, parameters=1_000_000) for n in (4, 64))
     terms = TrainingTerms(1, 10**9, SPEC.steps, 1, seats=64)
-    assert estimate(many, terms, 20, 0, 1).slow_link_seconds > 3 * estimate(few, terms, 20, 0, 1).slow_link_seconds
+    relaying = SPEC.steps * relay_seconds(many, 64)
+    assert estimate(many, terms, 20, 0, 1).slow_link_seconds > relaying
+    assert relaying > 2 * estimate(few, terms, 20, 0, 1).slow_link_seconds
 
 
 @pytest.mark.parametrize(("rows", "batch"), [(960, 64), (9600, 128), (960_000, 512)])

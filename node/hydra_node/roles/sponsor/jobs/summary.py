@@ -192,8 +192,8 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
     }
     if plan.worth < 1:
         lines["passes"] = (
-            f"{epochs:.2g} in batches that a crowd can share, which teach about as much as {plan.worth * epochs:.2g} "
-            "on one machine (see --batch)"
+            f"{epochs:.2g} in batches that a crowd can share, which by our estimate teach as much as "
+            f"{plan.worth * epochs:.2g} on one machine (see --batch)"
         )
     if _may_stop_early(request, plan):
         lines["stopping"] = f"after {PATIENCE} checkpoints without improvement, unless you pass --no-early-stopping"
