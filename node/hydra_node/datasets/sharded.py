@@ -1,7 +1,8 @@
 """Datasets as a dag-cbor manifest over Parquet shards, written as a stream and read lazily.
 
 The manifest links to partitions: UnixFS directories of shards, each named after the row of the partition at which it
-ends. A shard typically fits in one block, so reading a random row costs one verified block read.
+ends. A shard typically fits in one block, so reading a random row costs one verified block read. Large rows, such as
+clips of speech, get smaller shards, because a trainer that fetches one row must download the row's whole shard.
 """
 
 import os
@@ -15,7 +16,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import cached_property, lru_cache
-from itertools import accumulate, islice, repeat
+from itertools import accumulate, islice, pairwise, repeat
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -45,6 +46,10 @@ MAX_NEW_CATEGORIES = 256
 """How many of the names that contributors add to a column get a one-hot feature."""
 _COLUMN_BYTES = 2048
 """Wide tables get larger shards, so that per-column overhead does not dominate."""
+_FEW_ROWS = 64
+"""A shard with at most so many rows is split. Splitting small rows would multiply the blocks, and compress worse."""
+_PART_BYTES = 16 * 1024
+"""The least average size of a split shard's parts, after compression. Nodes refuse many blocks below half of that."""
 _READ_ROWS = 32
 _CACHED_PARTITIONS = 1024
 _FORMAT = "hydra-parquet-1"
@@ -229,13 +234,26 @@ def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[t
         if size > MAX_ROW_BYTES:
             raise InvalidDataError(f"row {number} has {size:,} bytes", expected=f"at most {MAX_ROW_BYTES:,}")
         if pending and (total + size > limit or len(pending) == parquet.MAX_SHARD_ROWS):
-            yield parquet.encode(columns, pending), len(pending)
+            yield from _encode_parts(columns, pending)
             pending = []
             total = 0
         pending.append(cells)
         total += size
     if pending:
-        yield parquet.encode(columns, pending), len(pending)
+        yield from _encode_parts(columns, pending)
+
+
+def _encode_parts(columns: Sequence[Column], rows: list[list[Any]]) -> Iterator[tuple[bytes, int]]:
+    """Yield the rows as one shard or, if they are large, as several. Each shard comes with its number of rows."""
+    from hydra_node.datasets import parquet  # imports pyarrow
+
+    whole = parquet.encode(columns, rows)
+    parts = min(len(rows), len(whole) // _PART_BYTES)
+    if parts < 2 or len(rows) > _FEW_ROWS:
+        yield whole, len(rows)
+        return
+    for start, stop in pairwise(len(rows) * number // parts for number in range(parts + 1)):
+        yield parquet.encode(columns, rows[start:stop]), stop - start
 
 
 def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Partition | None:

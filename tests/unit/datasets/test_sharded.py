@@ -3,6 +3,7 @@
 import contextlib
 import io
 import random
+from unittest import mock
 
 import numpy as np
 import pyarrow.parquet as pq
@@ -55,6 +56,16 @@ def test_shuffled_rows_round_trip_with_a_stable_cid(ipfs):
     for index in (-1, len(ROWS)):
         with pytest.raises(IndexError):
             data.take([index])
+
+
+@pytest.mark.parametrize(("row_bytes", "most_fetched"), [(42_000, 45_000), (6_000, 25_000)])
+def test_a_large_row_is_read_without_downloading_many_others(row_bytes, most_fetched):
+    ipfs = Memory()
+    rows = [{"image": random.Random(number).randbytes(row_bytes)} for number in range(47)]
+    data = sharded.open_dataset(ipfs, sharded.write(ipfs, [Column("image", "image")], rows, license_name="MIT"))
+    with mock.patch.object(ipfs, "cat", wraps=ipfs.cat) as cat:
+        assert list(data) == rows
+    assert max(len(ipfs.cat(*call.args)) for call in cat.call_args_list) <= most_fetched
 
 
 def test_only_recently_used_shards_stay_in_memory(ipfs, monkeypatch):
