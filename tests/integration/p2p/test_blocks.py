@@ -123,6 +123,24 @@ async def test_fetch_fails_over_when_a_provider_dies(tmp_path: Path) -> None:
         assert content(mine, root) == FILE
 
 
+async def test_single_reads_do_not_each_wait_for_a_provider_that_has_left(tmp_path: Path) -> None:
+    store, root = filled(tmp_path / "full")
+    _, *leaves = store.walk(root)
+    async with peer() as validator, peer(validator) as reader:
+        BlockExchange(validator, store)
+        exchange = BlockExchange(reader, BlockStore(tmp_path / "mine"))
+        async with peer(validator) as sponsor:
+            await BlockExchange(sponsor, store).provide(root)
+            await until(lambda: known_to(exchange, root, 1))
+            await exchange.fetch(root)
+        await reader.connect(address_of(validator))
+        await exchange.fetch(leaves[0])
+        for leaf in leaves[1:]:
+            first_asked, *_ = await anext(exchange.candidates(leaf))
+            assert first_asked == validator.peer_id
+            await exchange.fetch(leaf)
+
+
 async def test_missing_content_times_out(tmp_path: Path) -> None:
     async with peer() as a, peer(a) as b:
         BlockExchange(a, BlockStore(tmp_path / "a"))

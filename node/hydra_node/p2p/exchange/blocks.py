@@ -61,6 +61,8 @@ MAX_RETRY_SECONDS = 4.0
 PIN_POLL_SECONDS = 0.2
 MAX_BANS = 4096
 BAN_SECONDS = 30 * 86_400.0
+ABSENCE_SECONDS = 300.0
+"""How long a peer that could not be reached is asked after the others."""
 MAX_PARENTS = 65536
 _LINKS_PER_TURN = 256
 MAX_FALLBACK_PEERS = 16
@@ -85,6 +87,7 @@ class BlockExchange:
         self.banned = TTLCache[PeerId, None](MAX_BANS, BAN_SECONDS)
         self.allows: Callable[[str, Cid], bool] = lambda _account, _cid: False
         self._refused = TTLCache[Cid, None](MAX_PARENTS, REFUSAL_SECONDS)
+        self._absent = TTLCache[PeerId, None](MAX_BANS, ABSENCE_SECONDS)
         self._parents = FIFOCache[bytes, tuple[PeerId, ...]](MAX_PARENTS)
         self._recent: list[PeerId] = []  # the peers that last delivered a block, latest first
         self._provided: Counter[Cid] = Counter()
@@ -181,7 +184,11 @@ class BlockExchange:
 
         parent_holders = fresh(self._parents.get(cid.digest, ()))
         if parent_holders:
-            yield self._rotated(parent_holders)
+            # A trainer reads a dataset block by block for hours, and must not wait each time for a holder that has
+            # left. If all of them have, the peer that delivered last has probably taken their place.
+            holders = sorted(self._rotated(parent_holders), key=lambda peer: peer in self._absent)
+            successor = fresh(self._recent[:1]) if holders[0] in self._absent else []
+            yield successor + holders
         if exhaustive and self._node.peer_id in self._node.partners:
             # A validator asks the other validators first. Anybody can prolong a lookup, or announce a file and stay
             # silent, and a file that misses a vote's deadline counts as withheld.
@@ -316,6 +323,9 @@ class BlockExchange:
             raise
         except Exception:  # one peer's input must not abort the requests to all others
             log.exception("unexpected failure of a block request to %s", peer)
+        finally:  # also when the request is canceled, because another peer has delivered while this one was dialed
+            if peer not in self._node.peers:
+                self._absent[peer] = None
         return None
 
     async def _save(self, cid: Cid, block: bytes, source: PeerId, providers: Sequence[PeerId]) -> None:
