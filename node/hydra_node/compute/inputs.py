@@ -9,7 +9,7 @@ from hydra_node.compute.data.samples import LazySamples, SampleSource
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.errors import MalformedNodeError
-from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.unixfs import UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
 
@@ -54,6 +54,11 @@ def input_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
     from hydra_node.datasets.sharded import open_dataset
 
     return open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes + sum(file.size for file in program_files(ipfs, spec))
+
+
+def with_links(content_bytes: int, roots: int = 1) -> int:
+    """Return the most bytes that content under so many `roots` may take with its manifests, directories and nodes."""
+    return content_bytes + content_bytes // 64 + roots * 2 * MAX_BLOCK_BYTES
 
 
 def open_program(ipfs: IpfsClient, spec: TrainingSpec) -> Program:

@@ -134,6 +134,15 @@ def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
             filesystem.discard(path)
 
 
+def discard_samples(store: BlockStore, dataset: Cid) -> None:
+    """Delete the blocks of a dataset that no pin keeps, such as the samples that were fetched on demand. Blocking."""
+    # To discard the dataset itself would remove its pin, if the node's owner has made one.
+    holder: dag.Node = [dataset]
+    with contextlib.suppress(StorageError):  # the quota is used up; garbage collection then deletes the blocks
+        store.put(_cid_of(holder), dag.encode(holder))
+        store.discard(_cid_of(holder))
+
+
 def discard_restored_jobs(store: BlockStore, training: Path, history: EventStore) -> None:
     """Delete all that a trainer keeps for its jobs, once after each restore of an older backup by its host.
 

@@ -28,7 +28,7 @@ from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.model import Gradient, Model, spare_memory
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU, cancellation_check
-from hydra_node.compute.inputs import input_bytes
+from hydra_node.compute.inputs import input_bytes, with_links
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import CACHE_BYTES
@@ -107,7 +107,7 @@ class JobSandbox:
         """Load a job, unless it is loaded with the same options.
 
         Args:
-            ipfs: Holds the job's inputs.
+            ipfs: Holds the job's inputs, or fetches their blocks from peers when they are read.
             spec: The job's spec.
             worker: The device and the limits. The limit on memory covers this process too.
 
@@ -126,9 +126,11 @@ class JobSandbox:
                 self._kill()
                 self._job = None
             if self._job is None:
-                blocks = BlockService(ipfs)
+                size = input_bytes(ipfs, spec)
+                # The limit of `pin_inputs`, for a dataset that is not pinned but fetched as the child reads it.
+                blocks = BlockService(ipfs, max_bytes=with_links(size, roots=2))
                 blocks.allow(spec.program, spec.dataset)
-                self._job = _Job(blocks, spec, input_bytes(ipfs, spec), worker)
+                self._job = _Job(blocks, spec, size, worker)
             summary = self._retry(lambda _job, allowance: allowance.summary)
         program = _SandboxedProgram(spec, summary.manifest, summary.operations, self)
         train, _ = LazySamples(summary.samples, self._read_samples).split(spec)

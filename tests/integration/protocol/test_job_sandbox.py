@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import psutil
@@ -22,6 +23,7 @@ from hydra_node.gateway.pay import tracing
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.trainer.dropped import JOB_FAULTS
 from hydra_node.runner import allowance
 from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
 from hydra_node.system.sandbox.process import CouldNotCheckError
@@ -73,6 +75,19 @@ def test_the_bits_are_the_same_even_after_a_kill(
     for _ in range(2):
         assert result_digest(contribution(model, samples.draw_first(program.spec, 90))) == expected
         child_of(sandbox).kill()
+
+
+def test_a_dataset_that_is_larger_than_declared_is_not_read_to_its_end(ipfs: IpfsClient, sandbox: JobSandbox) -> None:
+    shape = (25_000,)
+    columns = [Column("X", "array", shape=shape, dtype="float32"), Column("y", "category", "label", names=("a", "b"))]
+    features = np.random.default_rng(0).random((150, *shape), np.float32)
+    honest = sharded.write(ipfs, columns, ({"X": x, "y": 0} for x in features), license_name="MIT")
+    manifest: Any = ipfs.get_node(honest)
+    manifest["partitions"][0]["nbytes"] = 1
+    program = publish(ipfs, mlp_program(shape, (2,), 2, dataset=str(ipfs.put_node(manifest))))
+    _, samples = sandbox.open(ipfs, program.spec, WorkerOptions())
+    with pytest.raises(JOB_FAULTS, match="too large"):
+        list(samples.batches(10))
 
 
 @pytest.mark.slow

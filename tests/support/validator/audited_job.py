@@ -223,6 +223,8 @@ async def audited_job(
     validators: Mapping[str, Seat | Sequence[str]],
     *others: str,
     images: int = 120,
+    dataset: Callable[[Host], str] | None = None,
+    shape: tuple[int, ...] = (8, 8),
     hidden: tuple[int, ...] = (5,),
     classes: int = 10,
     first_gradient: str = "",
@@ -235,7 +237,8 @@ async def audited_job(
     """Fund everyone, start the `validators`, and open a job whose spec has the given `changes`.
 
     A validator without a `Seat` is a process, and is given by its options. A `first_gradient` replaces the true one.
-    Those with a `Seat` wait `stall_seconds` for a step.
+    Those with a `Seat` wait `stall_seconds` for a step. In place of so many `images` of digits, `dataset` may
+    publish samples of another `shape`.
     """
     names = ("sponsor", *validators, *others)
     seats = {name: each for name, each in validators.items() if isinstance(each, Seat)}
@@ -257,9 +260,10 @@ async def audited_job(
         for process in processes:
             await process.wait_for("staked")
 
-        data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder, images)["honest"])
+        dataset = dataset or partial(publish_dataset, file=digits_files(world.folder, images)["honest"])
+        data = await asyncio.to_thread(dataset, host)
         fields = {**FIELDS, "dataset": data, "optimizer": ADAMW, "micro_batch": 4, **changes}
-        program = await asyncio.to_thread(mlp_program, (8, 8), hidden, classes, **fields)
+        program = await asyncio.to_thread(mlp_program, shape, hidden, classes, **fields)
         made = spec_of(await asyncio.to_thread(publish, host.ipfs, program))
         made = made.replace(first_gradient=first_gradient or made.first_gradient)
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())

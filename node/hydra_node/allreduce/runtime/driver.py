@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
 from functools import partial
 
@@ -29,7 +29,7 @@ from hydra_node.allreduce.core.events import MemberRole, ResultPosition, Sum
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import MembershipPolicy
-from hydra_node.allreduce.core.record import MembershipView
+from hydra_node.allreduce.core.record import MembershipView, Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Workload
 from hydra_node.allreduce.errors import CollectiveError, EjectedError, MalformedMessageError
 from hydra_node.allreduce.member import Member
@@ -169,6 +169,8 @@ class Collective:
         policy: A `Roster` if the members do not trust each other, and else `TRUSTED_PEERS`. Identical on all members.
         may_start: Returns whether a step may begin. Until then this member neither plans, computes nor votes for it,
             and does everything else as usual. Polled at least once per heartbeat; must not block.
+        fetch: Downloads the samples at some ranges before the workload computes with them, and returns whether all
+            have arrived. It is called again until they have, or until the swarm goes on without this member's batch.
         absent_are_gone: Returns whether quorum recovery may proceed without the members that are absent.
         uploads: Scheduler for large uploads.
         member_class: State machine to run; tests substitute adversarial ones.
@@ -185,6 +187,7 @@ class Collective:
         on_commit: OnCommit | None = None,
         policy: MembershipPolicy,
         may_start: Callable[[int], bool] = lambda step: True,
+        fetch: Callable[[Ranges], Awaitable[bool]] | None = None,
         absent_are_gone: Callable[[], bool] = lambda: False,
         uploads: UploadScheduler | None = None,
         member_class: type[Member] = Member,
@@ -208,6 +211,7 @@ class Collective:
         )
         self._member = member_class(self._context)
         self._send_queue: SendQueue | None = None
+        self._fetch = fetch
         self._work: asyncio.Queue[ev.Action] = asyncio.Queue()
         self._results = ResultBuffer()
         self._codec = CODECS[self._options.codec]
@@ -486,7 +490,19 @@ class Collective:
         """Run workload actions sequentially."""
         while True:
             action = await self._work.get()
+            if isinstance(action, ev.RequestContribution) and not await self._await_samples(action.ranges):
+                continue  # to the others, this member is a straggler, whose samples they retry
             self._feed(await self._perform(action))
+
+    async def _await_samples(self, ranges: Ranges) -> bool:
+        """Fetch a local batch, and return whether it is still worth computing."""
+        if self._fetch is None:
+            return True
+        # A further action means that the step was committed or planned anew, so the batch would not be paid.
+        has_arrived = False
+        while self._work.empty() and not has_arrived:
+            has_arrived = await self._fetch(ranges)
+        return self._work.empty()
 
     async def _restore(self, step: int, state: memoryview) -> ev.Event:
         """Restore a snapshot, attributing any failure to its donor."""

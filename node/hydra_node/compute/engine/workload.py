@@ -134,7 +134,7 @@ class TrainingWorkload:
         self._loss: float | None = None  # of this step's local batch, once it has been computed
         self._timing: ComputeTiming | None = None
         self._contributed_at = self._applied_at = time.perf_counter()
-        self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
+        self._wait_seconds = self._apply_seconds = self._overhead_seconds = self._fetch_seconds = 0.0
         self._state_lock = threading.Lock()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="training")
 
@@ -154,6 +154,15 @@ class TrainingWorkload:
         """Partition the next global batch using the spec's policy and the members' telemetry."""
         self._expect(step)
         return self._planner.plan(self.training.sampler_state, members, telemetry)
+
+    async def fetch(self, ranges: Ranges) -> None:
+        """Read the samples at `ranges` once, so that a source that downloads them has them ready for `contribute`.
+
+        The time is reported as overhead, so a slow download does not count as slow computation.
+        """
+        started = time.perf_counter()
+        await self._in_thread(partial(self._samples.draw, self._sampler, ranges))
+        self._fetch_seconds = time.perf_counter() - started
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
         """Compute this trainer's contribution for the samples at `ranges`, and what it signs along with it.
@@ -199,7 +208,9 @@ class TrainingWorkload:
             return Telemetry(0, 0.0, self._wait_seconds, self._apply_seconds + spent)
         overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2)
         work = self._planner.work(ranges)
-        return Telemetry(work, spent - overhead, self._wait_seconds, self._apply_seconds + overhead)
+        return Telemetry(
+            work, spent - overhead, self._wait_seconds, self._apply_seconds + self._fetch_seconds + overhead
+        )
 
     async def apply(self, committed: CommittedStep) -> bytes:
         """Apply a committed step, and return the new state digest."""

@@ -5,11 +5,12 @@ checks each request and makes it with the parent's own `IpfsClient`.
 """
 
 import contextlib
+import math
 from typing import Annotated, BinaryIO
 
 import msgspec
 
-from hydra_node.ipfs.errors import INVALID_CONTENT, InvalidCidError, StorageError
+from hydra_node.ipfs.errors import INVALID_CONTENT, InvalidCidError, StorageError, TooLargeError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -40,12 +41,15 @@ class BlockService:
     Args:
         ipfs: The parent's client.
         tag: The prefix of the tags under which children may keep files. Without one, they may only read.
+        max_bytes: Once children have read distinct blocks of more than so many bytes, reading raises TooLargeError.
     """
 
-    def __init__(self, ipfs: IpfsClient, tag: str = "") -> None:
+    def __init__(self, ipfs: IpfsClient, tag: str = "", max_bytes: float = math.inf) -> None:
         self._ipfs = ipfs
         self._tag = tag
+        self._bytes_left = max_bytes
         self._readable: set[Cid] = set()
+        self._read: set[Cid] = set()
         self._written: set[Cid] = set()
 
     def allow(self, *roots: str) -> None:
@@ -70,7 +74,12 @@ class BlockService:
     def _get(self, cid: Cid) -> bytes:
         if cid not in self._readable:
             raise StorageError(f"this sandbox may not read {cid}", expected="a block of its job")
+        if self._bytes_left < 0:
+            raise TooLargeError("the job's files are too large", expected="at most the size that they declare")
         block = self._ipfs.block(cid)
+        if cid not in self._read:
+            self._read.add(cid)
+            self._bytes_left -= len(block)
         with contextlib.suppress(*INVALID_CONTENT):  # the child finds that out too
             self._readable.update(decode_links(cid, block))
         return block

@@ -14,7 +14,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, program_files
+from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, program_files, with_links
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
@@ -37,7 +37,7 @@ MAX_SPEC_DAG_BYTES = 8 * MAX_SPEC_BYTES
 
 @dataclass(frozen=True, slots=True)
 class StoredJob:
-    """A job whose program and dataset are in the block store, unopened. A `JobSandbox` can open them."""
+    """A job whose program and dataset are unopened. A `JobSandbox` can open them, and fetches what is not stored."""
 
     job_id: int
     spec: TrainingSpec
@@ -67,19 +67,14 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
     # Both shapes are checked before any link is followed.
     dataset = open_dataset(ipfs, Cid.parse(spec.dataset))
     program_files(ipfs, spec)
-    _pin_checked(ipfs, dataset.cid, _with_links(dataset.nbytes), tag, "dataset")
+    _pin_checked(ipfs, dataset.cid, with_links(dataset.nbytes), tag, "dataset")
     pin_program(ipfs, spec, tag)
 
 
 def pin_program(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
     """Download and pin only a job's program, as `pin_inputs` does. Blocking; raises StorageError."""
     program_bytes = sum(file.size for file in program_files(ipfs, spec))
-    pin(ipfs, Cid.parse(spec.program), _with_links(program_bytes), tag, "program")
-
-
-def _with_links(content_bytes: int) -> int:
-    """Return the most bytes that content may take together with its manifest, directories and inner nodes."""
-    return content_bytes + content_bytes // 64 + 2 * MAX_BLOCK_BYTES
+    pin(ipfs, Cid.parse(spec.program), with_links(program_bytes), tag, "program")
 
 
 def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
@@ -195,7 +190,7 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         pin(ipfs, checkpoint, checkpoint_limit(spec), tag, "model")
         ipfs.publish(checkpoint)
         size = sum(file.size for file in program_files(ipfs, spec))
-        pin(ipfs, Cid.parse(spec.program), _with_links(size), tag, "program")
+        pin(ipfs, Cid.parse(spec.program), with_links(size), tag, "program")
 
     with settlements.fetching_result(
         client.history, job_id, f"job {job_id} has the certified model {checkpoint}, but it"

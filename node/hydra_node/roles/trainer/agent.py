@@ -25,6 +25,7 @@ from hydra_node.compute.spec import job_title
 from hydra_node.errors import HydraError
 from hydra_node.events import Done, Joined, Listener, Notice, TokensMoved, Topic
 from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
@@ -254,6 +255,7 @@ class Trainer:
         paid = await self._monitor.retry(self._earnings.claim_all)
         discard = partial(disk.discard_job, self._host.store, self._options.folder, self._job_id)
         await self._monitor.retry(lambda: asyncio.to_thread(discard))
+        await asyncio.to_thread(disk.discard_samples, self._host.store, Cid.parse(self.job.spec.dataset))
         release_freed_memory()
         self._earnings.raise_if_banned()
         steps = head_of(self._client.history, self._job_id).step

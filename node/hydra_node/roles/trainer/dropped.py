@@ -8,10 +8,11 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.errors import INVALID_CONTENT
 from hydra_node.runner.sandbox import RunawayJobError
 from hydra_node.system import filesystem
 
-JOB_FAULTS = (RunawayJobError, InvalidSamplesError, *INVALID_DATA)
+JOB_FAULTS = (RunawayJobError, InvalidSamplesError, *INVALID_DATA, *INVALID_CONTENT)
 """The errors for which a job is dropped. They follow from its files, so trying again would not help."""
 
 _log = logging.getLogger(__name__)

@@ -34,10 +34,11 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs, pin_program
+from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_program
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
+from hydra_node.roles.trainer.inputs import on_demand_bytes, pin_for_start
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, RETRY_SECONDS, TICK_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.spreading import FULL_JOB_PATIENCE, SeatSearch
@@ -302,7 +303,10 @@ class JobFinder:
             self.options.remote.admit(spec)
         if is_new:
             size = await asyncio.to_thread(self._check_before_download, job_id, spec)
-            text = f"job {job_id}: fetching {decimal(size)} for {describe_model(spec)}"
+            later = await asyncio.to_thread(on_demand_bytes, self.host.ipfs, spec)
+            text = f"job {job_id}: fetching {decimal(max(0, size - later))} for {describe_model(spec)}"
+            if later:
+                text += f", and up to {decimal(later)} of samples while training"
             self.report(Notice(text, Topic.FETCHING, job=job_id))
 
     async def try_out(self, job: StoredJob, sandbox: JobSandbox, *, is_new: bool) -> float:
@@ -314,7 +318,7 @@ class JobFinder:
         spec = job.spec
         tag = f"training/{job_id}"
         await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
-        await asyncio.to_thread(pin_inputs, self.host.ipfs, spec, tag)
+        await asyncio.to_thread(pin_for_start, self.host.ipfs, spec, tag)
         speed = await asyncio.to_thread(self._check_and_measure, job, sandbox)
         release_freed_memory()
         if is_new:
@@ -380,7 +384,7 @@ class JobFinder:
                 allowance -= size
                 await asyncio.to_thread(disk.require_room, self.host.store, trainer_disk_bytes(spec, size), inputs)
                 # See `ChosenJob.needs_seat`.
-                await asyncio.to_thread(pin_program if self._is_hosted else pin_inputs, self.host.ipfs, spec, tag)
+                await asyncio.to_thread(pin_program if self._is_hosted else pin_for_start, self.host.ipfs, spec, tag)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
                 self.report(Notice(text, Topic.PREFETCHED, job=job_id))
                 # Loading beside a job that is being tried would distort its measured speed and free memory.

@@ -22,16 +22,19 @@ from hydra_node.allreduce.errors import EjectedError
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.low_share import LowShareMonitor
+from hydra_node.compute.data.sampler_state import Ranges
 from hydra_node.compute.engine import metrics
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.events import Notice, Step, Topic
+from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.roles.trainer.inputs import has_pinned_dataset
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
@@ -355,8 +358,18 @@ class TrainingSession:
             CollectiveOptions(clip_slack=spec.clip, max_norm=spec.max_grad_norm, codec=spec.codec, grace=self._grace),
             policy=Roster(monitor.enrollment.peers(head.roster), head.first_step),
             may_start=self._may_start,
+            fetch=None if has_pinned_dataset(self._host.store, self._job) else self._fetch_samples,
             uploads=self._host.exchange.uploads,
         )
+
+    async def _fetch_samples(self, ranges: Ranges) -> bool:
+        """Fetch the samples of a local batch, and return whether all have arrived. If not, tell the owner once."""
+        try:
+            await self._workload.fetch(ranges)
+        except ContentNotFoundError as error:
+            self._monitor.recovery.note(error)
+            return False
+        return True
 
     async def _run_swarm(self, part: _Participation, swarm: Collective) -> None:
         running = swarm.run(

@@ -1,0 +1,36 @@
+"""Which of a job's inputs a trainer downloads before it starts.
+
+Sixteen trainers that each download 1.5 GB of samples from one home wait for hours, although each trains on a sixteenth
+of them in a pass. A trainer therefore fetches a large dataset on demand: in each step, only the shards of its own
+samples. Its sandbox reads them through the block store, which verifies and keeps them. See decision 0211.
+"""
+
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets.sharded import open_dataset
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.job import StoredJob, pin_inputs, pin_program
+
+MAX_PINNED_BYTES = 16 * 10**6
+"""The largest dataset that is downloaded in advance. The first few batches would touch most of its shards anyway."""
+
+
+def on_demand_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
+    """Return the size of a job's dataset if trainers fetch the dataset on demand, and else 0. Blocking."""
+    size = open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes
+    return size if size > MAX_PINNED_BYTES else 0
+
+
+def pin_for_start(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
+    """Download and pin a job's program, and its dataset if that is small, as `pin_inputs` does. Blocking."""
+    if on_demand_bytes(ipfs, spec):
+        pin_program(ipfs, spec, tag)
+    else:
+        pin_inputs(ipfs, spec, tag)
+
+
+def has_pinned_dataset(store: BlockStore, job: StoredJob) -> bool:
+    """Return whether a trainer has downloaded a job's whole dataset, so that no step needs to fetch samples."""
+    return tags.exists(store, f"training/{job.job_id}/dataset", Cid.parse(job.spec.dataset))
