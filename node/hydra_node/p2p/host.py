@@ -50,6 +50,7 @@ class Host:
         api: URL of the Kubo RPC server. It includes the server's secret, so never print it.
         address: Address that other peers can dial.
         fetch: Fetches blocks into the store, from peers and from the Kubo daemon if there is one.
+        reader: Downloads whole files from the same sources. Unlike a pin through `ipfs`, a download can be canceled.
     """
 
     directory: Path
@@ -61,6 +62,7 @@ class Host:
     api: str = field(repr=False)
     address: PeerAddress
     fetch: TimedFetch
+    reader: FetchingReader
 
     @property
     def peer_id(self) -> PeerId:
@@ -140,17 +142,18 @@ class Host:
             # Serve the store to this machine's threads and processes.
             rpc = await stack.enter_async_context(KuboRpcServer(store, fetch, fetch_leaves))
             ipfs = stack.enter_context(IpfsClient(rpc.api, store=store))
+            reader = FetchingReader(store, fetch, fetch_leaves)
 
             # The directory's own node also announces, repairs and cleans the store.
             if not guest:
                 tasks = TaskOwner()
                 stack.push_async_callback(tasks.close)
                 tasks.start(exchange.provide_pins())
-                tasks.start(complete_pins(store, FetchingReader(store, fetch, fetch_leaves)))
+                tasks.start(complete_pins(store, reader))
                 tasks.start(collect_garbage(store))
                 stack.enter_context(_published(directory / API_FILE, rpc.api))
                 stack.enter_context(_published(directory / ADDRESS_FILE, str(node.address)))
-            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, fetch)
+            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, fetch, reader)
 
 
 @contextlib.contextmanager

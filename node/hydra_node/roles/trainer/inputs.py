@@ -2,19 +2,30 @@
 
 Sixteen trainers that each download 1.5 GB of samples from one home wait for hours, although each trains on a sixteenth
 of them in a pass. A trainer therefore fetches a large dataset on demand: in each step, only the shards of its own
-samples. Its sandbox reads them through the block store, which verifies and keeps them. See decision 0211.
+samples. Its sandbox reads them through the block store, which verifies and keeps them. A job of several passes would
+wait for the same samples in every pass, so its trainers also download the rest while they train. See decision 0211.
 """
 
+import asyncio
+import logging
+
+from hydra_node.compute.inputs import with_links
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.fetching import DagBudget
 from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.job import StoredJob, pin_inputs, pin_program
 
 MAX_PINNED_BYTES = 16 * 10**6
 """The largest dataset that is downloaded in advance. The first few batches would touch most of its shards anyway."""
+_MIN_PASSES = 1.5
+
+_log = logging.getLogger(__name__)
 
 
 def on_demand_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
@@ -34,3 +45,17 @@ def pin_for_start(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
 def has_pinned_dataset(store: BlockStore, job: StoredJob) -> bool:
     """Return whether a trainer has downloaded a job's whole dataset, so that no step needs to fetch samples."""
     return tags.exists(store, f"training/{job.job_id}/dataset", Cid.parse(job.spec.dataset))
+
+
+async def download_rest(host: Host, spec: TrainingSpec) -> None:
+    """Download a job's dataset without a pin, unless the job takes less than one and a half passes over the dataset.
+
+    Downloaders serve each other, so the sponsor need not send a copy to each. A failure is only logged, because each
+    step fetches the samples that it still lacks, and reports what is wrong with those.
+    """
+    try:
+        dataset = await asyncio.to_thread(open_dataset, host.ipfs, Cid.parse(spec.dataset))
+        if spec.steps * spec.global_batch >= _MIN_PASSES * len(dataset):
+            await host.reader.fetch_dag(dataset.cid, DagBudget(host.store, with_links(dataset.nbytes)))
+    except StorageError as error:
+        _log.warning("the download of the job's samples has stopped, so each step fetches its own: %s", error)

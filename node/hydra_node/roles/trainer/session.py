@@ -34,7 +34,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.roles.trainer.inputs import has_pinned_dataset
+from hydra_node.roles.trainer.inputs import download_rest, has_pinned_dataset
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
@@ -181,6 +181,8 @@ class TrainingSession:
             self._loaded = await asyncio.to_thread(
                 self._options.workload, model, samples, self._host.peer_id, options=worker, observer=observer
             )
+            if not has_pinned_dataset(self._host.store, job):
+                await stack.enter_async_context(in_background(download_rest(self._host, job.spec)))
             # The sandbox closes first, since the workload waits for its thread, which may be waiting for a gradient.
             with self._loaded, sandbox:
                 yield

@@ -65,8 +65,8 @@ def publish_clips(host: Host) -> str:
     return str(sharded.write(host.ipfs, columns, rows, license_name="MIT"))
 
 
-def clips_job(world: World, *trainers: str) -> AbstractAsyncContextManager[AuditedJob]:
-    spec: dict[str, Any] = {"steps": STEPS, "global_batch": BATCH, "min_trainers": len(trainers), "validation_split": 0}
+def clips_job(world: World, *trainers: str, batch: int = BATCH) -> AbstractAsyncContextManager[AuditedJob]:
+    spec: dict[str, Any] = {"steps": STEPS, "global_batch": batch, "min_trainers": len(trainers), "validation_split": 0}
     return audited_job(world, {"val": Seat()}, *trainers, dataset=publish_clips, shape=SHAPE, classes=2, **spec)
 
 
@@ -105,6 +105,17 @@ async def test_a_trainer_is_paid_for_a_whole_job_without_holding_its_dataset(
         assert "of samples while training" in ann.reported("fetching")[0]["text"]
         store = BlockStore(ann.folder / "store")
         assert not any(map(store.has, shards)), "the samples outlast the job"
+
+
+async def test_a_trainer_downloads_the_rest_of_a_dataset_that_it_will_need_again(
+    world: World, providers: Providers
+) -> None:
+    async with clips_job(world, "ann", "bob", batch=ROWS // 4) as job:
+        shards = shards_of(job)
+        ann = await job.train("ann")  # no step runs without Bob
+        store = BlockStore(ann.folder / "store")
+        await job.until(lambda: all(map(store.has, shards)), "the whole dataset")
+        assert not ann.reported("step")
 
 
 async def test_a_trainer_whose_samples_are_withheld_only_misses_their_step(
