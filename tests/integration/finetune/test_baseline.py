@@ -11,6 +11,7 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.models.compiler import draft_model
+from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.options import TrainingOptions
 
 TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "hello"}]
@@ -45,7 +46,8 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
         _, held_out = open_samples(ipfs, open_program(ipfs, spec)).split(spec)
         plain = PlainModel(initial, data)
         for row, sample in zip(data.held_out, held_out.batches(1), strict=True):
-            expected = {"input_ids": sample.tensors["input"][0].tolist(), "labels": sample.tensors["label"][0].tolist()}
-            assert plain._language_example(*row) == expected
+            ids, labels = sample.tensors["input"][0].tolist(), sample.tensors["label"][0].tolist()
+            assert plain._language_example(*row) == {"input_ids": ids, "labels": labels[: len(ids)]}
+            assert set(labels[len(ids) :]) <= {IGNORE_INDEX}  # the padding that makes room for many targets
     plain.train(print)
     assert sum(each.numel() for each in plain.model.parameters() if each.requires_grad) == spec.parameters
