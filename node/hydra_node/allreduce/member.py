@@ -143,6 +143,7 @@ class Member:
                 self.catch_up.resume_from_checkpoint(payload, now)
             case ev.LeaveRequested():
                 self.replica.is_leaving = True
+                self.replica.heartbeat_at = now  # the heartbeat announces it
                 self.context.leaving.add(self.context.me)
             case _:
                 self._on_work_done(event, now)

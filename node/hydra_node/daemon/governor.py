@@ -108,7 +108,7 @@ class Governor:
 
         report = replace(self._activity, limits=self._limits.describe(), disk_limit=self._disk_limit())
         if self._pause_reason and report.state is TrainerState.TRAINING:
-            report = replace(report, detail=f"finishing a step before it pauses, because {self._pause_reason}")
+            report = replace(report, detail=f"about to pause, because {self._pause_reason}")
         elif self._pause_reason:
             report = replace(report, state=TrainerState.PAUSED, detail=self._pause_reason)
         self._publish(report)

@@ -7,7 +7,7 @@ from typing import cast
 import numpy as np
 import pytest
 
-from hydra_node.allreduce.core.policy import TRUSTED_PEERS
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS, Roster
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.allreduce.options import CollectiveOptions
@@ -92,3 +92,41 @@ async def test_member_continues_alone_when_the_other_leaves(leaver: int, monkeyp
             for node, key in pairs
         ]
         await asyncio.wait_for(asyncio.gather(*(member.run(10**6) for member in members)), 30)
+
+
+async def test_a_straggler_that_leaves_a_swarm_of_two_still_votes_for_the_pending_step() -> None:
+    """It cannot vote for step 1 until it has applied step 0, which waits behind its endless gradient."""
+
+    class Paid(Counting):
+        def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
+            return {peer: ((2 * step + place, 2 * step + place + 1),) for place, peer in enumerate(members)}
+
+        async def apply(self, committed: CommittedStep) -> bytes:
+            await super().apply(committed)
+            return self.step.to_bytes(32)
+
+    class Straggling(Paid):
+        async def contribute(self, step: int, ranges: Ranges) -> Contribution:
+            return await asyncio.Future[Contribution]()
+
+    def has_voted_for_step_1(member: Collective) -> bool:
+        slot = member._member.slot
+        return slot is not None and slot.log.step == 1 and slot.acceptor.voted is not None
+
+    keys = [Identity.generate() for _ in range(2)]
+    roster = Roster(tuple(key.peer_id for key in keys))
+    options = CollectiveOptions(min_timeout=0.2)
+    async with (
+        PeerNode.start(keys[0], "127.0.0.1") as first,
+        PeerNode.start(keys[1], "127.0.0.1", 0, [cast(PeerAddress, first.address)]) as second,
+        asyncio.timeout(30),
+        asyncio.TaskGroup() as tasks,
+    ):
+        stays = Collective(first, keys[0], b"job", Paid(), options, policy=roster)
+        leaves = Collective(second, keys[1], b"job", Straggling(), options, policy=roster)
+        for member in (stays, leaves):
+            tasks.create_task(member.run(4, state_digest=bytes(32)))
+        while not has_voted_for_step_1(stays):  # noqa: ASYNC110  # no event marks a vote
+            await asyncio.sleep(0.01)
+        leaves.leave()
+    assert stays.view is not None and stays.view.members == (first.peer_id,)

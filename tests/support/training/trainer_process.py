@@ -13,14 +13,16 @@ from examples.demo.adversaries.gradients import Adversary
 from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.compute.engine.workload import WorkerOptions
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.model import Gradient, Model
+from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace
-from hydra_node.roles.trainer import agent
+from hydra_node.roles.trainer import agent, session
 from hydra_node.roles.trainer.agent import Trainer
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import JobFinder
@@ -29,6 +31,21 @@ from hydra_node.roles.trainer.selection import JobFinder
 def report(event: Event) -> None:
     sys.stdout.write(event.to_json() + "\n")
     sys.stdout.flush()
+
+
+class SlowWorkload(TrainingWorkload):
+    """Stands in for a slow model: it repeats each gradient for as long as the file `flag` exists."""
+
+    def __init__(self, flag: Path, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._flag = flag
+
+    def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
+        if len(samples) and self._flag.exists():
+            print(json.dumps({"event": "slow", "step": step}), flush=True)
+            while self._flag.exists():
+                super().gradient(model, samples, step)
+        return super().gradient(model, samples, step)
 
 
 async def main(options: dict[str, Any]) -> None:
@@ -47,6 +64,9 @@ async def main(options: dict[str, Any]) -> None:
     )
     if options.get("adversary"):
         trainer = replace(trainer, workload=partial(CheatingWorkload, Adversary.parse(options["adversary"])))
+    if options.get("can_slow_down"):
+        trainer = replace(trainer, workload=partial(SlowWorkload, folder / "slow"))
+        session.grace_seconds = lambda *_: 600.0  # as for a model whose steps take minutes
     if trainer.follow:
         agent.FORMATION_SECONDS, agent.STALL_SECONDS = options["patience"]
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:

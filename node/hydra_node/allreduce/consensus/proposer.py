@@ -260,6 +260,10 @@ class Proposer:
         if not self._is_leader() or self._count_alive() < self.view.majority:
             return
         proposal = self.proposal or self._begin(now)
+        # A member that leaves waits only seconds for its removal, and the others may need its vote for that.
+        # The step resumes in the next view, with the gradients that the others have begun.
+        if proposal.plan is not None and self.context.leaving.intersection(proposal.plan.participants):
+            proposal = self._begin(now)
         if proposal.record is not None:
             self._watch_proposal(proposal, now)
         elif proposal.attempt == 0 or (self._has_quorum(proposal) and self._has_enough_promises(proposal, now)):

@@ -120,7 +120,7 @@ class RestoreFailed:
 
 @dataclass(frozen=True, slots=True)
 class LeaveRequested:
-    """The operator asked this member to leave after the current step."""
+    """The operator asked this member to leave. From now on it only votes, until a view has removed it."""
 
 
 @dataclass(frozen=True, slots=True)

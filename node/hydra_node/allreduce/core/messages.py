@@ -170,7 +170,7 @@ class StateRelease(_Message, frozen=True, kw_only=True):
 
 
 class Leave(_Message, frozen=True, kw_only=True):
-    """The sender asks the leader for a view without it."""
+    """The sender has stopped computing, and asks for a view without it. It names no peer, so it cannot be forged."""
 
 
 # consensus on one slot

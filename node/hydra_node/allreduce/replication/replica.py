@@ -73,7 +73,8 @@ class Replica:
             return MemberRole.EJECTED
         if self.log is None:
             return MemberRole.LEFT if self.is_leaving else MemberRole.FORMING
-        if self.is_leaving and (not self.is_member or len(self.log.view.members) == 1):
+        staying = set(self.log.view.members) - context.leaving
+        if self.is_leaving and not (self.is_member and staying):
             return MemberRole.LEFT
         if not self.is_member:
             seen_at = self.swarm_seen_at
@@ -178,8 +179,7 @@ class Replica:
         voters = slot.outvoted_by()
         if voters:
             self.transfer.resync(voters, now)
-        is_last_to_leave = self.is_leaving and len(slot.view.members) == 1
-        if self.is_member and not is_last_to_leave:  # a stand-in only votes
+        if self.is_member and not self.is_leaving:  # a stand-in only votes, and so does a member that leaves
             self.proposer.drive(now)
         return False
 
@@ -195,7 +195,8 @@ class Replica:
     def _enter_view(self, record: ViewRecord) -> None:
         for peer in record.next.members:
             self.context.joining.pop(peer, None)
-        self.context.leaving &= set(record.next.members)
+        # A peer that is both removed and admitted has restarted, and its new process wants to stay.
+        self.context.leaving &= set(record.next.members) - record.removed.keys()
         log.info("view %d: %d members", record.next.number, len(record.next.members))
 
     def _apply_step(self, record: StepRecord, entry: Entry, now: float) -> None:

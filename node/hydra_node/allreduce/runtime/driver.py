@@ -30,7 +30,7 @@ from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import MembershipView
-from hydra_node.allreduce.core.workload import CommittedStep, Workload
+from hydra_node.allreduce.core.workload import CommittedStep, Contribution, Workload
 from hydra_node.allreduce.errors import CollectiveError, EjectedError, MalformedMessageError
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
@@ -52,6 +52,7 @@ from hydra_node.p2p.bulk.stream import InboundPayload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.frames import Buffer, Message
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from hydra_node.system.logs import bind_context
@@ -217,6 +218,7 @@ class Collective:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
         self._changed = asyncio.Event()
+        self._leaving = asyncio.Event()
         self._role = MemberRole.FORMING
         # Only the task that runs the workload changes these, so they describe the state that its next call will see.
         self._has_state = True
@@ -255,7 +257,12 @@ class Collective:
         return msg.pack_state(self._member.log.proof(commit_point), state)
 
     def leave(self) -> None:
-        """Leave after the current step. `run` returns once a view without this member is committed."""
+        """Cancel the workload's `contribute`, and ask the other members to go on without this one.
+
+        `run` returns once a view without this member is committed, which takes a few round trips at any point in a
+        step, or once all members are leaving. Until then this member votes, so that a swarm of two keeps its quorum.
+        """
+        self._leaving.set()
         self._feed(ev.LeaveRequested())
 
     async def run(
@@ -507,7 +514,10 @@ class Collective:
             case ev.RequestPlan(step, members, telemetry):
                 return ev.Planned(step, workload.plan(step, members, telemetry))
             case ev.RequestContribution(step, ranges):
-                contribution = await workload.contribute(step, ranges)
+                # A member that leaves may still have to vote for a step, and cannot until it has applied those before.
+                contribution = await race(self._leaving.wait(), workload.contribute(step, ranges))
+                if not isinstance(contribution, Contribution):
+                    return ev.Tick()
                 vector = contribution.vector
                 key = rounding_key(step, ranges)
                 self._results.size = len(vector)

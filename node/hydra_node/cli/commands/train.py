@@ -26,8 +26,8 @@ def stake_and_train(
 ) -> None:
     """Stake, join a training job and earn rewards.
 
-    Trains with the job's other trainers and claims the rewards for certified work. On Ctrl-C or SIGTERM, finishes the
-    current step and leaves gracefully. Rerun the same command to resume. It runs at low priority, and limits that you
+    Trains with the job's other trainers and claims the rewards for certified work. On Ctrl-C or SIGTERM, stops
+    computing and leaves at once. Rerun the same command to resume. It runs at low priority, and limits that you
     leave out follow the settings: see `hydra-node config show`.
 
     Example: hydra-node stake-and-train --job auto --stake 100

@@ -124,12 +124,12 @@ def pause(
 ) -> None:
     """Pause this computer's trainers, even across restarts.
 
-    They finish the current step and free their memory. A pause costs no stake.
+    They stop computing within seconds and free their memory. A pause costs no stake.
 
     Example: hydra-node volunteer pause --hours 2
     """
     client.volunteer.pause(hours)
-    output.event("paused", "training pauses after the current step; to continue: hydra-node volunteer resume")
+    output.event("paused", "training pauses within seconds; to continue: hydra-node volunteer resume")
 
 
 def resume(client: Client, output: Output) -> None:

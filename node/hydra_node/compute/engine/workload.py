@@ -143,8 +143,12 @@ class TrainingWorkload:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._closed.set()
+        self.stop_computing()
         self._thread.shutdown(wait=True, cancel_futures=True)
+
+    def stop_computing(self) -> None:
+        """Cancel the current gradient after its micro-batch, and all later ones. Steps can still be applied."""
+        self._closed.set()
 
     @property
     def constraints(self) -> SamplerPlanValidator:

@@ -39,7 +39,7 @@ from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, Peer
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.terminal import pluralize
 
-LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
+LEAVE_SECONDS = 5.0  # how long a trainer waits for the swarm to remove it; after that, it looks like a crash
 HANDOVER_SECONDS = 60.0  # how long the swarm's last member waits for a certificate, in addition to the transfer
 OMITTED_FRACTION = 0.1  # the share of a trainer's credited samples that a swarm may omit, beyond one segment
 PAUSE_SECONDS = 300.0  # after which a trainer that was left out tries again; it doubles each time
@@ -140,7 +140,8 @@ class TrainingSession:
     @property
     def may_train(self) -> bool:
         """Whether the machine's owner also allows that now, with the limits under which the model was loaded."""
-        is_outdated = self._loaded is not None and self._loaded_under != self._options.worker
+        needs_reload = self._loaded_under != self._options.worker or self._sandbox.is_closed
+        is_outdated = self._loaded is not None and needs_reload
         return self.wants_work and not is_outdated and not self._options.pause_reason()
 
     def serving(self) -> AbstractContextManager[None]:
@@ -225,7 +226,7 @@ class TrainingSession:
             part.state_digest = await self._workload.resume(state)
 
     async def train(self) -> None:
-        """Run the all-reduce until this trainer should stop. If the swarm goes on without it, leave gracefully.
+        """Run the all-reduce until this trainer should stop. If the swarm goes on without it, leave at once.
 
         In each step, the all-reduce calls `TrainingWorkload.contribute` for a gradient, sums all members' gradients,
         and calls `TrainingWorkload.apply` with the result.
@@ -242,9 +243,8 @@ class TrainingSession:
                 await self._monitor.until(self._should_stop)
             finally:
                 if not running.done() and not self._is_superseded():
-                    step_seconds = self._grace if swarm.role is MemberRole.MEMBER else 0.0
-                    swarm.leave()
-                    await asyncio.wait([running], timeout=LEAVE_SECONDS + step_seconds)
+                    self._leave(swarm)
+                    await asyncio.wait([running], timeout=LEAVE_SECONDS)
         part.is_active = False
 
     async def back_off_if_unpaid(self) -> None:
@@ -372,6 +372,13 @@ class TrainingSession:
         except EjectedError:
             part.was_ejected = True
         part.is_active = False
+
+    def _leave(self, swarm: Collective) -> None:
+        """Give up this trainer's share of the current step, which a later step retries, and free the processor."""
+        swarm.leave()
+        if not self._is_left_out():  # a trainer that was left out keeps the model, to try again later
+            self._workload.stop_computing()
+            self._sandbox.close()  # one call computes the whole share, so only this ends it
 
     def _record(self, part: _Participation, swarm: Collective, committed: CommittedStep, state: TrainState) -> None:
         """Write a step to the journal. Runs in the worker thread; training continues if the disk is full."""

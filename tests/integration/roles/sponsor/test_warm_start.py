@@ -65,7 +65,7 @@ def test_the_untrained_job_is_as_good_as_the_baseline_that_its_plan_shows(ipfs, 
     assert f"baseline: {baseline.method}, accuracy {baseline.score.value:.1%}" in shown
     assert "up to 4 trainers can" in shown and "--local is faster than this job" in shown
     slow = str(summary.show_unpriced(request, planned._replace(samples_per_s=0.1), lambda _: None, ""))
-    assert "--local is faster" not in slow and "a pause can wait" in slow
+    assert "--local is faster" not in slow
 
 
 def test_adapters_stay_out_of_an_output_layer_that_has_no_separate_backbone(ipfs, tmp_path) -> None:

@@ -45,6 +45,8 @@ pytestmark = pytest.mark.slow
 
 NOWHERE = "bafyreiepcdjchzpfvsajpm4jiw5f6arhth52ojpxj2onzyzsqttzbqu5t4"
 
+PAUSE_SECONDS = 10.0
+
 
 async def start_validator(world: World) -> None:
     await (await world.validate()).wait_for(is_("staked"))
@@ -187,6 +189,60 @@ async def test_trainers_pause_and_leave_without_losing_a_step(tmp_path: Path) ->
         assert head.step == stays.steps()[-1]["step"] + 1, "the last member left before its steps were certified"
         for account in (A, B):
             assert "was never retrieved" not in (tmp_path / f"trainer-{account}" / "errors.log").read_text()
+
+
+async def test_a_trainer_leaves_a_long_step_within_seconds_and_is_paid(tmp_path: Path) -> None:
+    async with World.start(tmp_path) as world:
+        job, (first, second) = await begin(world, 100_000, A, B, cpu_limit=0.1, can_slow_down=True)
+        slow, busy = (tmp_path / f"trainer-{B}" / name for name in ("slow", "busy"))
+
+        async def slow_step(after: int) -> int:
+            """Keep the second trainer computing in some step after `after`, and return that step."""
+            await second.wait_for(lambda event: at(after)(event) and event["loss"] is not None)
+            slow.touch()
+            begun = await second.wait_for(lambda event: event["event"] == "slow" and event["step"] > after)
+            return int(begun["step"])
+
+        # Its owner returns while it computes.
+        paused_in = await slow_step(after=2)
+        busy.touch()
+        await second.wait_for(is_("paused"), PAUSE_SECONDS)
+        await first.wait_for(at(paused_in), PAUSE_SECONDS)
+        slow.unlink()
+        busy.unlink()
+
+        # The first trainer leads by now. It is stopped while it waits for the second.
+        stopped_in = await slow_step(after=paused_in + 2)
+        first.process.terminate()
+        await first.end(PAUSE_SECONDS)
+        slow.unlink()
+        await second.wait_for(at(stopped_in), PAUSE_SECONDS)
+
+        restarted = await world.train(A, job=job, cpu_limit=0.1)
+        await restarted.wait_for(lambda event: at(stopped_in + 2)(event) and event["loss"] is not None)
+        sponsor = world.client(SPONSOR)
+        await wait_for_event(
+            sponsor.history,
+            lambda history: [each for each in history.find(Certified) if each.certificate.step > stopped_in + 2],
+            "a certificate after both departures",
+            HUNG_SECONDS,
+        )
+        assert (await asyncio.to_thread(world.head, job)).launch == 1, "the swarm lost its quorum"
+        records = await asyncio.to_thread(world.certified_records, job)
+        for step in (paused_in, stopped_in):
+            (leaver,) = records[step].ranges.keys() - set(records[step].members)
+            abandoned = {at for part in records[step].ranges[leaver] for at in range(*part)}
+            retried = {at for parts in records[step + 1].ranges.values() for part in parts for at in range(*part)}
+            assert abandoned and abandoned <= retried
+
+        await asyncio.to_thread(sponsor.settlements.cancel, job)
+        for trainer in (restarted, second):
+            await trainer.wait_for(is_("awaiting_settlement"))
+        await asyncio.to_thread(lambda: skip_time(sponsor, sponsor.escrow.job(job).work_end - chain_time(sponsor.rpc)))
+        paid = [await trainer.wait_for(is_("done")) for trainer in (restarted, second)]
+        certified = sum(sum(record.samples) for record in await asyncio.to_thread(world.certified_records, job))
+        assert sum(done["claimed_wei"] for done in paid) == certified * sponsor.training.terms(job).rate_per_sample
+        assert unallocated_stake(world.client(A)) == unallocated_stake(world.client(B)) == STAKE
 
 
 async def test_trainer_waits_for_the_committee_and_leaves_a_job_that_has_not_begun(tmp_path: Path) -> None:

@@ -31,7 +31,6 @@ from hydra_node.system.terminal import format_number, pluralize
 
 _MAIN_LINES = ("data", "model", "baseline", "passes", "time", "sizes", "local", "cost")
 """The labels of the lines that every plan shows. The others are shown on request, and `_RISKS` become warnings."""
-_LONG_STEP_SECONDS = 120
 _NOTABLE_SPEEDUP = 1.1
 _RISKS = ("risk", "poison", "decline")
 
@@ -216,9 +215,6 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(memory)} per trainer",
     }
-    step_seconds = plan.crowd.step_seconds(spec, spec.min_trainers)
-    if step_seconds > _LONG_STEP_SECONDS:
-        lines["exchange"] += f"; a pause can wait {timedelta(seconds=round(step_seconds))} for the end of a step"
     all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, spec.seats, relayed_share=1.0)))
     if plan.crowd.links == "home" and all_relayed:
         lines["relay"] = (
