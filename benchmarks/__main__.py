@@ -54,7 +54,7 @@ class Benchmark:
 
 BENCHMARKS = (
     Benchmark("allreduce", "all-reduce time against Gloo, torchft and hivemind"),
-    Benchmark("recovery", "the pause after a member crashes, hangs or is cut off", options=("--trials", "50")),
+    Benchmark("recovery", "the pause after a trainer crashes, hangs or is cut off"),
     Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
     Benchmark("audit_cost", "simulated work of validators, and what cheating earns"),
     Benchmark("hosted", "a tiny job on a hosted network behind home routers, from its command to its export"),

@@ -1,8 +1,9 @@
 """Scalability: `python -m benchmarks.scale [--members 27 64 256] [--nodes 100 1000] [--json PATH]`.
 
 Simulated volunteer machines (see `harness.devices`) train a 2.5M-parameter model with large batches and
-4-bit vectors. `driven` rows run the real protocol and batch policy in virtual time, with churn: machines vanish at the
-rate of the mean session length, and at least once per run, and each is replaced by a new one that needs a snapshot.
+4-bit vectors. `driven` rows run the real protocol and batch policy in virtual time, under the roster and the checks of
+a paid job, and with churn: machines vanish at the rate of the mean session length, and at least once per run, and each
+is replaced by a new one that needs a snapshot, which a committed step must confirm before that machine may vote.
 `computed` rows come from an analytical model, which also covers small batches in float32, and 1,000 and 10,000
 members. DHTs are simulated with real nodes and extrapolated. On-chain costs come from docs/reference/gas.md. The first
 rows give the swarm size that each limit allows.
@@ -10,8 +11,8 @@ rows give the swarm size that each limit allows.
 Useful work is the fraction of total machine time spent on committed samples. It is that of a running job: the batch
 policy starts with 30 steps of history, and keeps them if the leader changes.
 
-Not modeled: congestion, payload loss, relays, audit traffic, the protocol's CPU cost, noise in compute times, and the
-effect of large batches on convergence.
+Not modeled: congestion, payload loss, relays, audit traffic, waits for certificates, the CPU cost of the protocol and
+the journal, noise in compute times, and the effect of large batches on convergence.
 """
 
 import argparse
@@ -32,7 +33,7 @@ from harness.virtual_dht import World
 from harness.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.allreduce.options import CollectiveOptions
 
-MODE = result.Mode.UNPAID
+MODE = result.Mode.PAID
 FULL = (256, 1_000, 10_000)
 SMALL_BATCH = Job()
 LARGE_BATCH = Job(samples=500 * SMALL_BATCH.samples, codec="int4")

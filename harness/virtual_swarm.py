@@ -2,8 +2,8 @@
 
 Large messages share a machine's link, and small ones take priority over them. Oversized messages are dropped as a real
 node would. Vectors of 64 chunks stand in for longer ones. Hashing, summation and signature
-verification take no time. Members have the timeouts of a paid job, but trust each other. A machine that leaves closes
-no connection.
+verification take no time. Members have the roster and the timeouts of a paid job, and no validator makes them wait.
+A machine that leaves closes no connection.
 """
 
 import hashlib
@@ -25,7 +25,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, Log
-from hydra_node.allreduce.core.policy import TRUSTED_PEERS
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, digest, genesis
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
@@ -163,6 +163,7 @@ class Swarm:
         self._newest: msg.Message | None = None
         self._size = 0
         self._members = len(devices)
+        self._roster = Roster(tuple(map(name_of, range(len(devices)))))
         self._state = bytes(job.state)
         for device in devices:
             self.join(device)
@@ -176,6 +177,7 @@ class Swarm:
         votes = {name: FakeKeys(name).sign(founding_ballot(record)) for name in names}
         entry = Entry(record, CommitProof(digest(record), 0, record.view, 0, votes))
         for machine in self.present:
+            self._feed(machine, ev.Discovered(()))  # a member signs only after its first lookup
             machine.member.handle(ev.Received(names[0], msg.Genesis(record=record)), 0.0)
             self._feed(machine, ev.Received(names[0], msg.Welcome(entry=entry)))
 
@@ -199,11 +201,11 @@ class Swarm:
         name, job = name_of(len(self.machines)), self._job
         # As in `hydra_node.roles.trainer.session`, for a job that requires all machines.
         grace = CollectiveOptions().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
-        is_founder = len(self.machines) < self._members
-        min_members = self._members if is_founder else self._members + 1  # or it could found a swarm by itself
         # Without history a newcomer needs a snapshot, as it would late in a job.
-        options = CollectiveOptions(min_members=min_members, history_bytes=0, grace=grace)
-        member = Member(ScaledContext(name, INCARNATION, SWARM, FakeKeys(name), options, job=job, policy=TRUSTED_PEERS))
+        options = CollectiveOptions(history_bytes=0, grace=grace)
+        context = ScaledContext(name, INCARNATION, SWARM, FakeKeys(name), options, job=job, policy=self._roster)
+        context.state_digest = _digest(0)
+        member = Member(context)
         machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
         self.at(
             0.0, lambda: self._feed(machine, ev.Discovered(tuple(each.name for each in self.present[:MAX_PUBLISHERS])))

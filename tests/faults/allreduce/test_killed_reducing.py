@@ -9,8 +9,8 @@ import random
 
 import pytest
 
-from harness.crashing_swarm import swarm
 from harness.networks import NamespacesUnavailableError, Switch
+from tests.support.allreduce.crashing_swarm import swarm
 from tests.support.seeds import SEED
 
 PEERS = 4

@@ -157,8 +157,8 @@ class Swarm:
         newest = [member.last for member in self.members[1:]]
         return all(reported["contributors"] == self.peers and reported["step"] > reached for reported in newest)
 
-    async def trial(self, fault: str, leads: bool, rng: random.Random) -> dict[str, float]:
-        """Inject one fault and return the metrics described in `benchmarks.recovery`, in seconds."""
+    async def trial(self, fault: str, leads: bool, rng: random.Random) -> None:
+        """Inject one fault at a random time, check the survivors, and wait until the victim contributes again."""
         await self.until(self.all_contribute)
         leader = self.members[1].last["leader"]
         victim = rng.choice([member for member in self.members[1:] if (member.peer == leader) is leads])
@@ -171,19 +171,11 @@ class Swarm:
         fault_time = time.monotonic()
         self._inject_fault(victim, fault)
         await self.until(lambda: all(member.last["at"] > fault_time for member in survivors))
-        pause = (
-            max(
-                min(reported["at"] for reported in m.applied.values() if reported["at"] > fault_time) for m in survivors
-            )
-            - fault_time
-        )
         self.check(survivors)
         # This step may include the victim's work from before the fault. Only a later one proves that it has rejoined.
         reached = max(member.last["step"] for member in self.members[1:])
         await self._restore(victim, fault)
-        healed = time.monotonic()
         await self.until(lambda: self.all_contribute(reached))
-        return {"pause": pause, "undisturbed": usual, "return": time.monotonic() - healed}
 
     def check(self, survivors: list[Member]) -> None:
         """Abort unless the survivors applied identical results and computed each gradient once."""
@@ -220,7 +212,7 @@ class Swarm:
 
 @contextlib.asynccontextmanager
 async def swarm(
-    peers: int, *, program: str = "harness.crashing_swarm", network: Switch | None = None, **options: object
+    peers: int, *, program: str = __name__, network: Switch | None = None, **options: object
 ) -> AsyncIterator[Swarm]:
     """Start a swarm, and kill its processes on exit."""
     running = Swarm(program, peers, network, options)
