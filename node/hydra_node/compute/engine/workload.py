@@ -143,8 +143,12 @@ class TrainingWorkload:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._closed.set()
+        self.stop_computing()
         self._thread.shutdown(wait=True, cancel_futures=True)
+
+    def stop_computing(self) -> None:
+        """Cancel the current gradient after its micro-batch, and all later ones. Steps can still be applied."""
+        self._closed.set()
 
     @property
     def constraints(self) -> SamplerPlanValidator:
@@ -161,7 +165,8 @@ class TrainingWorkload:
         The time is reported as overhead, so a slow download does not count as slow computation.
         """
         started = time.perf_counter()
-        await self._in_thread(partial(self._samples.draw, self._sampler, ranges))
+        # Not in the training thread: `__exit__` waits for that one, and blocks the event loop that downloads.
+        await asyncio.to_thread(self._samples.draw, self._sampler, ranges)
         self._fetch_seconds = time.perf_counter() - started
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
