@@ -37,8 +37,9 @@ from hydra_node.chain.contracts.lifecycle import job_state, opening
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import MAX_SPEC_BYTES, parse_published
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.errors import StorageError
-from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.errors import INVALID_CONTENT
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.protocol import settlements
@@ -122,7 +123,7 @@ class BlockAccess:
         self._history = client.history
         self._updating = threading.Lock()
         self._understood: set[tuple[bytes, int]] = set()  # the block hash and the log index of events
-        self._unstored: set[_Grant] = set()
+        self._unread: set[_Grant] = set()  # those whose root has links that are not known yet
         self._grants: dict[bytes, tuple[_Grant, ...]] = {}  # by the digest of a block
 
     def allows(self, account: str, cid: Cid) -> bool:
@@ -152,19 +153,32 @@ class BlockAccess:
                     continue
                 try:
                     for grant in self._grants_of(event):
-                        self._unstored.add(grant)
+                        self._add(grant)
                 except HydraError as error:
                     _log.debug("job %d: not serving all of its files yet: %s", event.job_id, error)
                 else:
                     self._understood.add(place)
 
+    def _add(self, grant: _Grant) -> None:
+        known = self._grants.get(grant.root.digest, ())
+        if grant not in known:
+            self._grants[grant.root.digest] = (*known, grant)
+            if not grant.is_shallow and grant.root.codec is not Multicodec.RAW:
+                self._unread.add(grant)
+
     def _index_blocks(self) -> None:
+        """Extend the grants along the links of the nodes that have arrived.
+
+        This does not wait for a whole DAG, because trainers serve each other a dataset while they download it.
+        """
         store = self._host.store
-        for grant in [each for each in self._unstored if store.has(each.root)]:
-            with contextlib.suppress(StorageError):  # some of its inner nodes have not arrived yet
-                for block in [grant.root] if grant.is_shallow else list(store.walk(grant.root)):
-                    self._grants[block.digest] = tuple({*self._grants.get(block.digest, ()), grant})
-                self._unstored.remove(grant)
+        while arrived := [each for each in self._unread if store.has(each.root)]:
+            for grant in arrived:
+                block = store.get(grant.root)
+                self._unread.remove(grant)
+                with contextlib.suppress(*INVALID_CONTENT):
+                    for link in decode_links(grant.root, block):
+                        self._add(grant._replace(root=link))
 
     def _grants_of(self, event: JobEvent) -> Iterator[_Grant]:
         """Yield what an event gives to members. Raises HydraError if that cannot be told in full yet."""
