@@ -4,6 +4,7 @@ import random
 from dataclasses import replace
 from functools import partial
 
+import msgspec
 import pytest
 
 from hydra_node.allreduce.core import events as ev
@@ -114,6 +115,44 @@ def test_a_member_that_restarts_before_its_removal_is_admitted_for_good() -> Non
 
     swarm._at(MID_STEP, leave_and_restart)
     assert swarm.run().views == 2 and "peer01" in swarm.records[2].contributors
+
+
+class RevolvingDoor(Departures):
+    """The last of four members computes nothing. Soon after each plan, it claims to have restarted."""
+
+    def __init__(self, *also_sent: msg.Message) -> None:
+        schedule = Schedule(seed=1, peers=4, steps=2, grace=4 * STEP_SECONDS, limit=5 * STEP_SECONDS, has_roster=True)
+        super().__init__(schedule, dict.fromkeys(range(4), STEP_SECONDS))
+        self.byzantine.add("peer03")
+        self._also_sent = also_sent
+
+    def _deliver(self, source: str, target: str, message: msg.Message) -> None:
+        if source in self.byzantine and isinstance(message, msg.Status):
+            message = msgspec.structs.replace(message, pace=1e-3)  # a fast link makes it the owner of a shard
+        super()._deliver(source, target, message)
+
+    def _perform(self, machine: Machine, action: ev.Action) -> None:
+        is_hostile = machine.name in self.byzantine
+        if not (is_hostile and isinstance(action, ev.RequestContribution)):
+            super()._perform(machine, action)
+        else:
+            self._at(STEP_SECONDS / 6, partial(self._restart, machine))
+
+    def _restart(self, machine: Machine) -> None:
+        member = machine.member
+        assert member.log is not None
+        member.context.incarnation += 1
+        member.context.requested = None
+        application = msgspec.structs.replace(member.replica.status(member.log), ready=True)
+        for honest in self._honest():
+            for message in (application, *self._also_sent):
+                self._deliver(machine.name, honest.name, message)
+
+
+@pytest.mark.parametrize("also_sent", [(msg.Leave(),), ()], ids=["leaving", "restarting"])
+def test_a_member_cannot_stall_a_step_by_returning_again_and_again(also_sent: tuple[msg.Message, ...]) -> None:
+    report = RevolvingDoor(*also_sent).run()
+    assert report.steps == 2 and report.seconds < 2 * (STEP_SECONDS + PROMPT_SECONDS)
 
 
 @pytest.mark.usefixtures("infrequent_gc")

@@ -403,10 +403,11 @@ class Proposer:
         context = self.context
         view = self.view
         removed = {peer: self._removal_reason(peer).value for peer in view.members if self.slot.should_remove(peer)}
+        # Each departure interrupts the step. A peer that could return at will would keep any step from ending.
         joining = {
             peer: incarnation
             for peer, incarnation in context.joining.items()
-            if not context.is_banned(peer) and view.incarnation(peer) != incarnation
+            if not context.is_banned(peer) and peer not in context.admitted and view.incarnation(peer) != incarnation
         }
         remaining = [peer for peer in view.members if peer not in removed and peer not in joining]
         # Those who join go last: a leader that keeps crashing does not return as the leader, and a full view turns away

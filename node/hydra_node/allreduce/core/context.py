@@ -60,6 +60,7 @@ class Context:
     discovered: set[str] = field(default_factory=set)
     down: set[str] = field(default_factory=set)
     joining: dict[str, int] = field(default_factory=dict)  # the incarnations that await admission
+    admitted: set[str] = field(default_factory=set)  # by the views since the last step
     leaving: set[str] = field(default_factory=set)
     telemetry: dict[str, Telemetry] = field(default_factory=dict)
     observed_seconds: dict[str, float] = field(default_factory=dict)  # the last step's, until the next is planned

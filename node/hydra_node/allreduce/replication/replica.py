@@ -195,6 +195,8 @@ class Replica:
     def _enter_view(self, record: ViewRecord) -> None:
         for peer in record.next.members:
             self.context.joining.pop(peer, None)
+            if self.slot is not None and self.slot.view.incarnation(peer) != record.next.incarnation(peer):
+                self.context.admitted.add(peer)
         # A peer that is both removed and admitted has restarted, and its new process wants to stay.
         self.context.leaving &= set(record.next.members) - record.removed.keys()
         log.info("view %d: %d members", record.next.number, len(record.next.members))
@@ -205,6 +207,7 @@ class Replica:
         self.measure_upload(now)
         context.observed_seconds = {} if context.stopwatch is None else context.stopwatch.seconds(record)
         context.stopwatch = None
+        context.admitted.clear()
         context.speeds.on_step(set(record.members))
         if slot is not None and slot.reduction is not None:
             slot.reduction.observe_owners(now)
