@@ -141,6 +141,27 @@ async def test_single_reads_do_not_each_wait_for_a_provider_that_has_left(tmp_pa
             await exchange.fetch(leaf)
 
 
+async def test_a_silent_provider_delays_only_one_read(tmp_path: Path) -> None:
+    store, root = filled(tmp_path / "full")
+    _, *leaves = store.walk(root)
+    requests: list[Message] = []
+
+    async def keep_silent(_sender: PeerId, message: Message) -> Message:
+        requests.append(message)
+        await asyncio.Event().wait()
+        return message
+
+    async with peer() as honest, peer(honest) as silent, peer(honest) as reader:
+        await BlockExchange(honest, store).provide(root)
+        silent.handle(PROTOCOL, keep_silent)
+        await silent.dht.publish(provider_key(root), b"", 600)
+        exchange = BlockExchange(reader, BlockStore(tmp_path / "mine"))
+        await until(lambda: known_to(exchange, root, 2))
+        for block in (root, *leaves):
+            await exchange.fetch(block)
+    assert len(requests) <= 1
+
+
 async def test_missing_content_times_out(tmp_path: Path) -> None:
     async with peer() as a, peer(a) as b:
         BlockExchange(a, BlockStore(tmp_path / "a"))

@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
 from functools import partial
 
@@ -188,7 +188,7 @@ class Collective:
         on_commit: OnCommit | None = None,
         policy: MembershipPolicy,
         may_start: Callable[[int], bool] = lambda step: True,
-        fetch: Callable[[Ranges], Awaitable[bool]] | None = None,
+        fetch: Callable[[Ranges], Coroutine[None, None, bool]] | None = None,
         absent_are_gone: Callable[[], bool] = lambda: False,
         uploads: UploadScheduler | None = None,
         member_class: type[Member] = Member,

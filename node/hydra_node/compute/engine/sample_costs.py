@@ -1,7 +1,8 @@
 """What each sample of a job costs to compute, known without fetching the sample.
 
 The program's manifest names a bucket for each sample. That is only the sponsor's claim, and it only steers which
-trainer gets which samples. A false claim makes the sponsor's own job slower, and changes no result.
+trainer gets which samples. A false claim changes no result. It slows the sponsor's own job, and can shift long samples
+to some trainers, who are paid by the sample, as any leader could (decision 0209).
 """
 
 from dataclasses import dataclass

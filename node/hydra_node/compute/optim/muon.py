@@ -10,6 +10,7 @@ the condition number, for which float64 has enough digits.
 """
 
 import math
+from collections.abc import Mapping
 
 import numpy as np
 
@@ -18,7 +19,9 @@ from hydra_node.compute.optim.loops import Vector
 
 MAX_RANK = 64
 """The longest that a matrix's shorter side may be. A validator's work for each parameter grows with that side."""
-_MIN_WIDTH = 64  # or a stranger's program could slow every step with thousands of tiny matrices
+_MIN_WIDTH = 64
+# Each matrix takes a fixed time, and a few copies of itself. A stranger's program must not multiply either at will.
+_MAX_MATRICES, _MAX_ELEMENTS = 2048, 1 << 20
 _ADAPTER_NAME = "lora_"
 _COEFFICIENTS = (3.4445, -4.7750, 2.0315)
 _ITERATIONS = 5
@@ -26,12 +29,14 @@ _UPDATE_RMS = 0.2  # that of a typical AdamW update at a learning rate of 1 (Liu
 _MIN_NORM = 1e-7
 
 
-def applies_to(name: str, shape: tuple[int, ...]) -> bool:
-    """Return whether the Muon optimizer orthogonalizes the updates of a parameter with this `name` and `shape`.
+def select_matrices(shapes: Mapping[str, tuple[int, ...]]) -> list[str]:
+    """Return the names of the parameters whose updates Muon orthogonalizes, given the `shapes` of all by name.
 
-    That holds for the matrices of LoRA adapters of a rank up to MAX_RANK. Other parameters get AdamW's update.
+    Those are the matrices of LoRA adapters of a rank up to MAX_RANK. Other parameters get AdamW's update.
     """
-    return _ADAPTER_NAME in name and len(shape) == 2 and min(shape) <= MAX_RANK and max(shape) >= _MIN_WIDTH
+    matrices = {name: shape for name, shape in shapes.items() if _ADAPTER_NAME in name and len(shape) == 2}
+    thin = [name for name, shape in matrices.items() if min(shape) <= MAX_RANK and max(shape) >= _MIN_WIDTH]
+    return [name for name in thin if math.prod(shapes[name]) <= _MAX_ELEMENTS][:_MAX_MATRICES]
 
 
 @np.errstate(all="ignore")

@@ -93,9 +93,8 @@ class Optimizer:
         self._adamw(settings, step, parameters, gradient)
         lookahead = self.slots["mean"] * np.float32(settings.beta1) + gradient * np.float32(1.0 - settings.beta1)
         weights, starts, directions = (unflatten(each, self.shapes) for each in (parameters, decayed, lookahead))
-        for name, shape in self.shapes.items():
-            if muon.applies_to(name, shape):
-                weights[name][:] = starts[name] - muon.orthogonalize(directions[name]) * np.float32(lr)
+        for name in muon.select_matrices(self.shapes):
+            weights[name][:] = starts[name] - muon.orthogonalize(directions[name]) * np.float32(lr)
 
 
 def build(spec: EngineSpec, shapes: Shapes, threads: int = 1) -> Optimizer:

@@ -62,7 +62,7 @@ PIN_POLL_SECONDS = 0.2
 MAX_BANS = 4096
 BAN_SECONDS = 30 * 86_400.0
 ABSENCE_SECONDS = 300.0
-"""How long a peer that could not be reached is asked after the others."""
+"""How long a peer that could not be reached, or did not answer in time, is asked after the others."""
 MAX_PARENTS = 65536
 _LINKS_PER_TURN = 256
 MAX_FALLBACK_PEERS = 16
@@ -185,7 +185,7 @@ class BlockExchange:
         parent_holders = fresh(self._parents.get(cid.digest, ()))
         if parent_holders:
             # A trainer reads a dataset block by block for hours, and must not wait each time for a holder that has
-            # left. If all of them have, the peer that delivered last has probably taken their place.
+            # left or keeps silent. If all do, the peer that delivered last has probably taken their place.
             holders = sorted(self._rotated(parent_holders), key=lambda peer: peer in self._absent)
             successor = fresh(self._recent[:1]) if holders[0] in self._absent else []
             yield successor + holders
@@ -319,13 +319,15 @@ class BlockExchange:
             if self._node.admission and isinstance(error, RemoteError) and error.name == BlockRefusedError.__name__:
                 self._refused[cid] = None
             log.debug("no block %s from %s: %s", cid, peer, error)
+        except asyncio.CancelledError:  # another peer has delivered first
+            self._absent[peer] = None
+            raise
         except (OSError, MemoryError):
             raise
         except Exception:  # one peer's input must not abort the requests to all others
             log.exception("unexpected failure of a block request to %s", peer)
-        finally:  # also when the request is canceled, because another peer has delivered while this one was dialed
-            if peer not in self._node.peers:
-                self._absent[peer] = None
+        if peer not in self._node.peers:
+            self._absent[peer] = None
         return None
 
     async def _save(self, cid: Cid, block: bytes, source: PeerId, providers: Sequence[PeerId]) -> None:

@@ -19,11 +19,13 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.job import StoredJob, pin_inputs, pin_program
 
 MAX_PINNED_BYTES = 16 * 10**6
 """The largest dataset that is downloaded in advance. The first few batches would touch most of its shards anyway."""
 _MIN_PASSES = 1.5
+_BUDGET_POLL_SECONDS = 0.5
 
 _log = logging.getLogger(__name__)
 
@@ -47,15 +49,27 @@ def has_pinned_dataset(store: BlockStore, job: StoredJob) -> bool:
     return tags.exists(store, f"training/{job.job_id}/dataset", Cid.parse(job.spec.dataset))
 
 
-async def download_rest(host: Host, spec: TrainingSpec) -> None:
-    """Download a job's dataset without a pin, unless the job takes less than one and a half passes over the dataset.
+async def download_rest(host: Host, job: StoredJob) -> None:
+    """Download and pin a job's dataset, unless the job takes less than one and a half passes over the dataset.
 
     Downloaders serve each other, so the sponsor need not send a copy to each. A failure is only logged, because each
     step fetches the samples that it still lacks, and reports what is wrong with those.
     """
+    spec = job.spec
     try:
         dataset = await asyncio.to_thread(open_dataset, host.ipfs, Cid.parse(spec.dataset))
-        if spec.steps * spec.global_batch >= _MIN_PASSES * len(dataset):
-            await host.reader.fetch_dag(dataset.cid, DagBudget(host.store, with_links(dataset.nbytes)))
+        if spec.steps * spec.global_batch < _MIN_PASSES * len(dataset):
+            return
+        # Pinning would download too, but in a thread that a pause could not cancel.
+        budget = DagBudget(host.store, with_links(dataset.nbytes))
+        await race(host.reader.fetch_dag(dataset.cid, budget), _enforce(budget))
+        await asyncio.to_thread(pin_inputs, host.ipfs, spec, f"training/{job.job_id}")
     except StorageError as error:
         _log.warning("the download of the job's samples has stopped, so each step fetches its own: %s", error)
+
+
+async def _enforce(budget: DagBudget) -> None:
+    """Raise TooLargeError once a download exceeds its budget, which the download checks only between large batches."""
+    while True:
+        await asyncio.sleep(_BUDGET_POLL_SECONDS)
+        await asyncio.to_thread(budget.count_arrivals)

@@ -183,7 +183,7 @@ class TrainingSession:
                 self._options.workload, model, samples, self._host.peer_id, options=worker, observer=observer
             )
             if not has_pinned_dataset(self._host.store, job):
-                await stack.enter_async_context(in_background(download_rest(self._host, job.spec)))
+                await stack.enter_async_context(in_background(download_rest(self._host, job)))
             # The sandbox closes first, since the workload waits for its thread, which may be waiting for a gradient.
             with self._loaded, sandbox:
                 yield

@@ -19,6 +19,7 @@ from hydra_node.p2p.exchange import blocks
 from hydra_node.p2p.host import KEY_FILE, Host
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.roles.trainer.inputs import has_pinned_dataset
 from tests.attacks.accounts import close_accounts
 from tests.support.validator.audited_job import RATE, AuditedJob, Seat, audited_job
 from tests.support.validator.validators import World, running_world
@@ -114,7 +115,8 @@ async def test_a_trainer_downloads_the_rest_of_a_dataset_that_it_will_need_again
         shards = shards_of(job)
         ann = await job.train("ann")  # no step runs without Bob
         store = BlockStore(ann.folder / "store")
-        await job.until(lambda: all(map(store.has, shards)), "the whole dataset")
+        await job.until(lambda: has_pinned_dataset(store, job.job), "the whole dataset")
+        assert all(map(store.has, shards))
         assert not ann.reported("step")
 
 

@@ -64,4 +64,9 @@ def test_no_gradient_makes_an_update_larger_than_usual(scale: float, rank: int) 
 
 @pytest.mark.parametrize("shape", [(65, 4096), (2, 8), (16, 96, 3)])
 def test_a_stranger_cannot_make_validators_orthogonalize_large_or_tiny_matrices(shape: tuple[int, ...]) -> None:
-    assert not muon.applies_to("q.lora_A.weight", shape)
+    assert not muon.select_matrices({"q.lora_A.weight": shape})
+
+
+def test_a_program_cannot_multiply_the_time_or_the_memory_of_a_step() -> None:
+    assert not muon.select_matrices({"q.lora_A.weight": (64, 1 << 20)})
+    assert len(muon.select_matrices({f"{layer}.lora_A.weight": (1, 64) for layer in range(65_536)})) == 2048
