@@ -6,7 +6,9 @@ table shows mean step time relative to an oracle that knows each step's costs, a
 its rivals. Intervals are 95% bootstrap intervals over seeds. `no_network` is `rl` with all weights at zero: it keeps
 the estimator, the forecast of periodic load and every rule.
 
-The `seats_` and `job_` cases have the sizes of real jobs, and no warmup. The oracle ignores micro-batches.
+The cases whose names begin with `speech_` or `table_` have the sizes of planned jobs, and no warmup. In those that end
+in `_owners`, machines of speeds 1:2:4:8 slow down while their owners use them, and leave and return. Clips differ in
+cost, so `equal` gives all trainers the same work. The oracle ignores micro-batches, and may split a clip.
 
 The results hold under the simulator's assumptions. `python -m benchmarks.batch_processes` runs real trainers.
 """
@@ -24,52 +26,44 @@ from benchmarks.support import result
 from harness.virtual_cluster import SCENARIOS, Cluster, Scenario
 from hydra_node.batching.arrays import FloatArray
 from hydra_node.batching.learned import Learned, Weights, pretrained_weights
+from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, Items
 from hydra_node.batching.planner import POLICIES
 from hydra_node.batching.policy import BatchPolicy
 from hydra_node.batching.water_filling import Batch
 
 MODE = result.Mode.LOCAL
 CONTENDERS = ("equal", "waterfill", "no_network", "rl")
-RIVALS = ("waterfill", "no_network")
+RIVALS = ("equal", "waterfill", "no_network")
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """The dimensions of a simulated job. Its first `warmup` steps are not timed."""
+    """A simulated job. Its first `warmup` steps are not timed. With `clips`, its samples differ in cost."""
 
     workers: int
     batch: Batch
     steps: int = 400
     warmup: int = 20
+    clips: bool = False
 
 
-def fine_tuning(samples: int, micro_batch: int) -> Size:
-    """Return the size of a job of six trainers, which together compute `samples` in each step."""
-    return Size(6, Batch(samples, micro_batch), steps=20, warmup=0)
-
-
-EQUAL_HOMES = replace(SCENARIOS["identical_homes"], per_sample=2.5)
-UNEQUAL_HOMES = replace(SCENARIOS["homes"], per_sample=2.5)
-OWNED_HOMES = replace(UNEQUAL_HOMES, burst=0.02, churn=0.01)
-EQUAL_LAB = replace(SCENARIOS["identical"], per_sample=0.05)
-UNEQUAL_LAB = replace(SCENARIOS["recorded"], per_sample=0.05)
-VOLUNTEERS = replace(SCENARIOS["mix"], per_sample=0.05)
-DEFAULT_SIZES = [(4, Batch(32)), (8, Batch(128, 8)), (16, Batch(128))]
-"""The seats and batches of three jobs at default settings."""
-JOBS = {
-    **{
-        f"seats_{seats}_{name}": (scenario, Size(seats, batch, steps=100, warmup=0))
-        for seats, batch in DEFAULT_SIZES
-        for name, scenario in (("equal", EQUAL_LAB), ("unequal", UNEQUAL_LAB), ("mix", VOLUNTEERS))
-    },
-    "job_equal_48_8": (EQUAL_HOMES, fine_tuning(48, 8)),
-    "job_equal_32_4": (EQUAL_HOMES, fine_tuning(32, 4)),
-    "job_equal_32_1": (EQUAL_HOMES, fine_tuning(32, 1)),
-    "job_unequal_48_8": (UNEQUAL_HOMES, fine_tuning(48, 8)),
-    "job_unequal_32_1": (UNEQUAL_HOMES, fine_tuning(32, 1)),
-    "job_owners_48_4": (OWNED_HOMES, fine_tuning(48, 4)),
-    "job_pair_64_16": (SCENARIOS["mix"], Size(2, Batch(64, 16), steps=200, warmup=0)),
+HOMES = {
+    "owners": replace(SCENARIOS["homes"], doubling=True, burst=0.02, churn=0.01),
+    "alike": SCENARIOS["identical_homes"],
 }
+SPEECH, TABLE = Size(16, Batch(64), steps=200, warmup=0, clips=True), Size(16, Batch(256, 4), steps=200, warmup=0)
+JOBS = {
+    f"{data}_{trainers}_{name}": (replace(scenario, per_sample=seconds), replace(size, workers=trainers))
+    for name, scenario in HOMES.items()
+    for data, size, seconds in (("speech", SPEECH, 2.5), ("table", TABLE, 0.5))
+    for trainers in (4, 16)
+}
+
+
+def draw_clips(count: int, rng: np.random.Generator) -> Items:
+    """Return the clips of one step, which cost from an eighth to eight times the average."""
+    costs = rng.gamma(1.5, 1 / 1.5, count).clip(1 / 8, 8)
+    return Items(UNITS_PER_SAMPLE * costs, np.full(count, NOBODY))
 
 
 def make_policy(contender: str, shape: tuple[int, int], weights: Weights) -> BatchPolicy:
@@ -89,15 +83,22 @@ def run(
     cluster = Cluster(episodes, [*seeds] * len(scenarios), size.workers, batch.total)
     policy = make_policy(contender, (len(episodes), size.workers), weights)
     spent, least = np.zeros((2, len(episodes)))
+    rng = np.random.default_rng(seeds.start)
     for step in range(size.steps):
         costs = cluster.costs
-        computed = batch.padded(policy.plan(batch, costs.present))
+        if size.clips:
+            clips = draw_clips(batch.total, rng)
+            reported = policy.assign(clips, costs.present).loads
+            computed, total = reported / UNITS_PER_SAMPLE, clips.units.sum() / UNITS_PER_SAMPLE
+        else:
+            reported = batch.padded(policy.plan(batch, costs.present))
+            computed, total = reported.astype(np.float64), batch.total
         seconds, seen = cluster.step(computed)
-        policy.observe(computed, seen.compute, seen.overhead, seen.send)
-        policy.proven.observe(computed, costs.seconds(computed) - costs.send)
+        policy.observe(reported, seen.compute, seen.overhead, seen.send)
+        policy.proven.observe(reported, costs.seconds(computed) - costs.send)
         if step >= size.warmup:
             spent += seconds
-            least += costs.best_seconds(cluster.total)
+            least += costs.best_seconds(total)
     return dict(zip(scenarios, (spent / least).reshape(len(scenarios), len(seeds)), strict=True))
 
 

@@ -5,47 +5,53 @@ Arrays have the shape (swarms, workers). A typical machine computes an equal sha
 """
 
 import functools
+from typing import NamedTuple
 
 import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
+from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, Items
 from hydra_node.batching.water_filling import Batch, water_fill
 
+_SPEECH_JOBS = 0.3  # of all jobs
 _DRAWS = 4  # of the noise in a step: the first happens, and the others make its expected duration more precise
 _EARLY_PAUSE_RATE = 0.08  # per swarm, in each of the first steps, while caches and connections are cold
 _PARTS = 100  # of a sample, in ideal sizes
 
 
-def random_job(rng: np.random.Generator) -> tuple[Batch, int]:
-    """Return a global batch and a number of workers, for a default job or a custom one."""
-    return _default_job(rng) if rng.random() < 0.5 else _custom_job(rng)
+class RandomJob(NamedTuple):
+    """The dimensions of a job.
+
+    Attributes:
+        workers: The trainers that have come.
+        batch: The global batch. If samples differ in cost, it counts the units of work in an average step.
+        cost_spread: The standard deviation of a sample's log cost, or zero if shares are counted in samples.
+    """
+
+    workers: int
+    batch: Batch
+    cost_spread: float = 0.0
+
+    def items(self, rng: np.random.Generator) -> Items:
+        """Draw the samples of one step, which cost from an eighth to eight times the average."""
+        samples = self.batch.total // UNITS_PER_SAMPLE
+        costs = rng.lognormal(-(self.cost_spread**2) / 2, self.cost_spread, samples)
+        return Items(UNITS_PER_SAMPLE * costs.clip(1 / 8, 8), np.full(samples, NOBODY))
 
 
-def _default_job(rng: np.random.Generator) -> tuple[Batch, int]:
-    """Draw a job like those of `models.hyperparameters`, whose batch and seats grow together with the data.
+def random_job(rng: np.random.Generator) -> RandomJob:
+    """Draw a job like those of `roles.sponsor.jobs.crowd`: one of speech, of texts or of a table.
 
     The planner is not called, because every change to it would then change the trained weights.
     """
-    samples_per_seat = int(rng.choice([4, 8, 8, 16, 32]))
-    seats = int(rng.choice([4, 8, 16, 32, 64], p=[0.4, 0.3, 0.22, 0.05, 0.03]))
-    total = min(samples_per_seat * seats, 512)
-    workers = seats if rng.random() < 0.5 else int(rng.integers(2, seats))
-    has_fixed_shapes = rng.random() < 0.4  # texts need no rounding to micro-batches
-    micro_batch = total // seats // int(rng.choice([1, 2])) if has_fixed_shapes else 1
-    return Batch(total, micro_batch), workers
-
-
-def _custom_job(rng: np.random.Generator) -> tuple[Batch, int]:
-    """Draw a job whose batch was chosen by its sponsor, or in a training loop of the user's own."""
-    workers = int(rng.choice([2, 2, 3, 4, 4, 5, 6, 6, 8, 8, 8, 12, 16, 32]))
-    share = int(2 ** rng.uniform(3, 8))
-    micro_batch = 1
-    if rng.random() < 0.25:
-        micro_batch = int(rng.choice([2, 4, 8, 16]))
-        share = micro_batch * int(rng.choice([1, 1, 2, 2, 3, 4, 8]))
-    # Half of the jobs have the number of workers for which their batch was chosen.
-    total = round(share * workers * rng.choice([1.0, rng.uniform(0.5, 1.5)]))
-    return Batch(total, micro_batch), workers
+    workers = int(rng.choice([2, 2, 3, 4, 4, 4, 5, 6, 8, 8, 12, 16, 16]))
+    if rng.random() < _SPEECH_JOBS:
+        clips = int(rng.choice([32, 48, 64, 96, 128]))
+        return RandomJob(workers, Batch(UNITS_PER_SAMPLE * clips), cost_spread=rng.uniform(0.3, 1.1))
+    total = int(rng.choice([32, 48, 64, 128, 128, 256, 256, 384, 512, 512]))
+    has_fixed_shapes = rng.random() < 0.3  # texts of uneven length need no rounding to micro-batches
+    micro_batch = max(total // int(rng.choice([16, 16, 32, 64])), 2) if has_fixed_shapes else 1
+    return RandomJob(workers, Batch(total, micro_batch))
 
 
 class RandomSwarms:
@@ -99,7 +105,7 @@ class RandomSwarms:
         # Owners, who use their machines now and then or on a schedule, and switch them off.
         has_owner = ~self._same_model | ~crowded & self._sometimes(0.15)
         self._drift_noise = has_owner * self._sometimes(0.3) * self._between(0.02, 0.12)
-        self._use_rate = has_owner * self._sometimes(0.3) * self._between(0.003, 0.03)
+        self._use_rate = has_owner * self._sometimes(0.5) * self._between(0.003, 0.03)
         self._release_rate = self._between(0.02, 0.15)
         self._duty = has_owner * self._sometimes(0.3) * self._between(0.15, 0.5)
         self._period = rng.integers(5, 40, shape)
@@ -171,6 +177,11 @@ class RandomSwarms:
         self._sent = np.where((sizes > 0) & self._reports_link, self._link_now[0], np.nan)
         self._warm = self.present & (self._warm | (sizes > 0))
         return reports
+
+    def observed_seconds(self, sizes: IntArray) -> FloatArray:
+        """Return the time from the plan to each worker's finished contribution, which the leader measures itself."""
+        own: FloatArray = self._cost_now[0] * self._work(sizes) + self._stall + self._overhead_now[0]
+        return self._seconds_per_unit * own
 
     def _work(self, sizes: IntArray) -> FloatArray:
         fixed = self._unreported * (sizes > 0)

@@ -43,6 +43,7 @@ class Scenario:
     asymmetric: bool = False  # some workers have slow uplinks
     recorded: bool = False  # the timing noise of real processes
     identical: bool = False  # equal machines and links
+    doubling: bool = False  # speeds of 1:2:4:8, repeated for more than four workers
     at_home: bool = False  # each step ends with an upload over a home link
     unreported: float = 0.0  # fraction of the local overhead that is reported as compute time
     per_sample: float = 0.002  # seconds, on the median machine
@@ -106,7 +107,7 @@ class Costs:
         slowest: FloatArray = self.seconds(sizes).max(axis=-1)
         return slowest
 
-    def best_seconds(self, total: int) -> FloatArray:
+    def best_seconds(self, total: float) -> FloatArray:
         """Return the oracle's step time per episode, a lower bound for any policy."""
         low, high = np.zeros(len(self.overhead)), np.full(len(self.overhead), 1e4)
         for _ in range(40):
@@ -161,7 +162,9 @@ class Cluster:
         }
         normal, uniform = self._noise.next()
         varied = 1.0 - self._scenario["identical"]
-        self._speed = self._scenario["per_sample"] * np.exp(0.8 * varied * normal[0])
+        doubling = 2.0 ** (1.5 - np.arange(workers) % 4)
+        relative_cost = np.where(self._scenario["doubling"] > 0, doubling, np.exp(0.8 * varied * normal[0]))
+        self._speed = self._scenario["per_sample"] * relative_cost
         self._latency = 0.080 * np.exp(0.7 * varied * normal[1])
         self._drift = normal[2] * self._scenario["drift"] / math.sqrt(1 - _DRIFT_MEMORY**2)
         self._fixed = 0.010 + 0.040 * np.where(varied, uniform[0], uniform[0][:, :1])

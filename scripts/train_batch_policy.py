@@ -1,9 +1,9 @@
-"""Train the batch policy's network: `python -m scripts.train_batch_policy --out weights.safetensors`.
+"""Train the batch policy's network, and replace its packaged weights: `python -m scripts.train_batch_policy`.
 
 The policy runs random jobs (`harness.random_swarms`) under all of its rules. In each step, the simulator also scores a
 few random variations of the network's actions under the same conditions, and the network moves toward the better ones.
 This is REINFORCE with the other variations as the baseline (Kool, van Hoof and Welling, Buy 4 REINFORCE samples, get a
-baseline for free, 2019). It needs no derivative of the plan, so micro-batches and turns count as they really are.
+baseline for free, 2019). It needs no derivative of the plan, so micro-batches, clips and turns count as they are.
 Two supervised losses, which compare the network's assumptions with the simulator's true costs, support the reward.
 """
 
@@ -12,13 +12,15 @@ from pathlib import Path
 
 import numpy as np
 import torch
-from safetensors.numpy import load_file, save_file
+from safetensors.numpy import save_file
 
 from harness.random_swarms import RandomSwarms, random_job
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, swarm_mean
 from hydra_node.batching.learned import Action, Learned, Observation, network
-from hydra_node.batching.policy import PAY_DECAY
+from hydra_node.batching.packing import Items
+from hydra_node.batching.policy import PAY_DECAY, Bounds
 
+PACKAGED_WEIGHTS = Path(__file__).resolve().parents[1] / "node/hydra_node/batching/weights.safetensors"
 FEATURES, COST_OPTIONS, MARGIN_OPTIONS, HIDDEN = 43, 13, 6, 64
 
 # The reward, in units of a usual step's time.
@@ -35,8 +37,8 @@ IMBALANCE_WEIGHT, IMBALANCE_TOLERANCE = 0.25, 0.05
 REPAYMENT = 0.25  # the fraction of its lead that a machine should give back in one step
 
 JOBS = 32  # that run side by side, so that consecutive updates see different ones
-WORKERS_PER_JOB = 1024  # in all of its swarms together
-JOB_STEPS = (20, 20, 20, 50, 50, 80, 200)
+WORKERS_PER_JOB = 512  # in all of its swarms together
+JOB_STEPS = (20, 20, 40, 40, 80, 200)  # longer jobs add nothing, since the policy remembers about a hundred steps
 PAIRS = 2  # of opposite variations
 EXPLORATION = (0.04, 0.025)  # their standard deviation in the first and in the last update
 MAX_ADVANTAGE = 3.0
@@ -50,6 +52,11 @@ class Learner(Learned):
 
     observation: Observation
     actions: torch.Tensor
+    bounds: Bounds
+
+    def choose(self, bounds: Bounds) -> IntArray:
+        self.bounds = bounds
+        return super().choose(bounds)
 
     def act(self, observation: Observation) -> FloatArray:
         assert self._weights is not None
@@ -63,29 +70,31 @@ class Job:
     """One random job, which many swarms run at once."""
 
     def __init__(self, weights: dict[str, torch.Tensor], rng: np.random.Generator) -> None:
-        batch, workers = random_job(rng)
-        shape = (WORKERS_PER_JOB // workers, workers)
+        self._job, self._rng = random_job(rng), rng
+        shape = (WORKERS_PER_JOB // self._job.workers, self._job.workers)
         self.steps_left = int(rng.choice(JOB_STEPS))
-        self._swarms = RandomSwarms(batch, shape, rng)
+        self._swarms = RandomSwarms(self._job.batch, shape, rng)
         self._policy = Learner(shape, weights)
         self._lead = np.zeros(shape)
         self._durations: list[FloatArray] = []
 
     def step(self, exploration: float) -> torch.Tensor:
         """Run one step, and return a loss whose gradient is the policy gradient."""
-        swarms = self._swarms
+        swarms, policy = self._swarms, self._policy
         swarms.advance()
-        sizes = self._policy.plan(swarms.batch, swarms.present)
+        items = self._job.items(self._rng) if self._job.cost_spread else None
+        sizes = policy.assign(items, swarms.present).loads if items else policy.plan(swarms.batch, swarms.present)
         self._durations = [*self._durations[-8:], swarms.duration(sizes)]
-        loss = self._loss(exploration) + self._misjudgment()
+        loss = self._loss(exploration, items) + self._misjudgment()
         if swarms.batch.micro_batch == 1:
             loss += self._imbalance()
         self._lead = self._lead_after(sizes)
-        self._policy.observe(*swarms.run(sizes))
+        policy.proven.observe(swarms.batch.padded(sizes), swarms.observed_seconds(sizes))
+        policy.observe(*swarms.run(sizes))
         self.steps_left -= 1
         return loss
 
-    def _loss(self, exploration: float) -> torch.Tensor:
+    def _loss(self, exploration: float, items: Items | None) -> torch.Tensor:
         """Score variations of the latest actions.
 
         The two of a pair rest the same workers and have opposite noise on the other actions. So their difference shows
@@ -97,6 +106,8 @@ class Job:
         noise = torch.randn(len(continuous), *rests.shape)
         variations = [torch.cat([continuous.detach() + sign * exploration * noise, rests[None]]) for sign in (1, -1)]
         sizes = self._policy.observation.sizes(torch.stack(variations, dim=1).double().numpy())
+        if items:
+            sizes = self._policy.packer.pack(items, sizes, due=self._policy.bounds.least > 0).loads
         plus, minus = torch.from_numpy(self._penalty(sizes)).float()[..., None]
 
         slope = ((plus - minus) / (2 * exploration)).clip(-MAX_ADVANTAGE, MAX_ADVANTAGE)
@@ -188,13 +199,11 @@ def initial_weights() -> dict[str, torch.Tensor]:
     return {name: value.requires_grad_() for name, value in weights.items()}
 
 
-def train(updates: int, seed: int, out: Path, resume: Path | None) -> None:
-    """Train a new network or the one in `resume`, and save its weights to `out` as it goes."""
+def train(updates: int, seed: int, out: Path) -> None:
+    """Train a new network, and save its weights to `out`."""
     torch.manual_seed(seed)
     rng = np.random.default_rng(seed)
     weights = initial_weights()
-    if resume is not None:
-        weights = {name: torch.tensor(value, requires_grad=True) for name, value in load_file(resume).items()}
     # A useful change is a few percent of a cost, but several units of a logit.
     scales = {"cost": 0.15, "margin": 0.15, "slack": 0.05, "slack_bias": 0.05, "rest": 3.0}
     groups = [{"params": [value], "lr": LEARNING_RATE * scales.get(name, 1.0)} for name, value in weights.items()]
@@ -210,20 +219,19 @@ def train(updates: int, seed: int, out: Path, resume: Path | None) -> None:
         torch.nn.utils.clip_grad_norm_(weights.values(), 0.3)
         optimizer.step()
         schedule.step()
-        if update % REPORT_EVERY == 0 or update == updates:
-            save_file({name: value.detach().numpy() for name, value in weights.items()}, out)
+        if update % REPORT_EVERY == 0:
             print(f"update {update} of {updates}", flush=True)
+    save_file({name: value.detach().numpy() for name, value in weights.items()}, out)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--updates", type=int, default=16_000)
-    parser.add_argument("--out", type=Path, required=True)
-    parser.add_argument("--resume", type=Path, help="start from these weights")
+    parser.add_argument("--updates", type=int, default=14_000)
+    parser.add_argument("--out", type=Path, default=PACKAGED_WEIGHTS)
     options = parser.parse_args()
     torch.set_num_threads(1)
-    train(options.updates, options.seed, options.out, options.resume)
+    train(options.updates, options.seed, options.out)
 
 
 if __name__ == "__main__":

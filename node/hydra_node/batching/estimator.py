@@ -86,7 +86,7 @@ class CostEstimator(WorkerIndexed):
         self.fractions.append(np.where(np.isnan(measured), np.nan, fraction))
 
         # Under periodic load, speed and batch change together, which would look like a fixed cost.
-        telling = ~np.isnan(measured) & ~self._is_periodic()
+        telling = ~np.isnan(measured) & ~self.is_periodic()
         pair = np.where(telling, self.log_costs.values[:2], np.nan)
         # A few steps can look calm by chance, and one noisy pair would then rule out a fixed cost for good.
         earlier_pairs = self.log_costs.count - 2
@@ -111,9 +111,10 @@ class CostEstimator(WorkerIndexed):
         credible = np.fmax(self.log_cost + np.log(_OUTLIER), self.log_costs.values[1])
         self.log_cost = _blend(self.log_cost, np.where(measured > credible, credible, measured), gain)
 
-        self.forecast = np.where(self._is_periodic(), self.cycle.prediction, self.log_cost)
+        self.forecast = np.where(self.is_periodic(), self.cycle.prediction, self.log_cost)
 
-    def _is_periodic(self) -> BoolArray:
+    def is_periodic(self) -> BoolArray:
+        """Return a mask of the workers whose load clearly follows a period."""
         periodic: BoolArray = self.cycle.advantage > _MIN_ADVANTAGE + self.noise**2
         return periodic
 

@@ -26,6 +26,8 @@ _MAX_INPUT = 4.0  # reports are untrusted, so the network sees nothing beyond th
 _MAX_COST_CHANGE = 5.0
 _MAX_SLACK = 0.5
 _SMALL_SHARE = 0.75  # of an equal share
+_MAX_GROWTH = 3.0  # of a small batch, beyond what its worker has shown that it can compute in time
+_SPEEDUP = 0.2  # the drop of a log cost, from one step to the next, that permits this growth
 _FIRST_NOISE = 0.1  # assumed until a worker has been measured twice
 _SIMILAR = 0.25  # the relative difference in time within which two workers look alike
 _TIME_SLICE = 0.03  # seconds; a shorter step measures the operating system's scheduler more than the machine
@@ -130,14 +132,18 @@ class Learned(BatchPolicy):
     def _slow_start(self, bounds: Bounds, compute: FloatArray) -> Bounds:
         """Keep a worker that has only had small batches near what it has shown it can do in `compute` seconds.
 
-        The network may suspect that such a worker only looks slow. If it is wrong, everyone waits.
+        The network may suspect that such a worker only looks slow. If it is wrong, everyone waits. But a fixed
+        cost does make a small batch look slow, and a strict limit would keep that batch small for good. So a batch may
+        grow beyond the limit for as long as the worker's time per sample keeps falling.
         """
         batch = bounds.batch
         largest = np.fmax.reduce(self.costs.fractions.values) * batch.total
         in_time = compute / np.exp(np.fmin(self.costs.log_cost, self.costs.log_costs.latest))
+        latest, previous = self.costs.log_costs.values[:2]
+        budget = np.where(latest < previous - _SPEEDUP, _MAX_GROWTH * in_time, in_time)
         share = batch.total / bounds.present.sum(axis=-1, keepdims=True)
         is_small = np.maximum(in_time, largest) < _SMALL_SHARE * share
-        most = np.where(is_small, batch.affordable(in_time).clip(1, bounds.most), bounds.most)
+        most = np.where(is_small, batch.affordable(budget).clip(1, bounds.most), bounds.most)
         fits = most.sum(axis=-1, keepdims=True) >= batch.total
         return replace(bounds, most=np.where(fits, most, bounds.most))
 
@@ -196,6 +202,9 @@ class Learned(BatchPolicy):
         margins = [(other - overhead) / compute for other in other_overheads] + [3 * jitter / compute]
         pay = [np.arcsinh(centered(self.surplus)), np.arcsinh(self._lead)]
 
+        # Periodic load is too rare in training for the network to learn that no other estimate beats its forecast.
+        allowed_changes = [np.where(costs.is_periodic(), 0.0, change) for change in cost_changes]
+
         features = [
             # Speed, and how far to trust it.
             *(3 * change for change in cost_changes),
@@ -241,7 +250,7 @@ class Learned(BatchPolicy):
             compute,
             erratic=erratic,
             features=np.arcsinh(_columns(features)).clip(-_MAX_INPUT, _MAX_INPUT),
-            cost_options=_columns([*cost_changes, *(each / 10 for each in pay), 0.3]).clip(-_MAX_INPUT, _MAX_INPUT),
+            cost_options=_columns([*allowed_changes, *(each / 10 for each in pay), 0.3]).clip(-_MAX_INPUT, _MAX_INPUT),
             margin_options=_columns([*margins, 0.3]).clip(-_MAX_INPUT, _MAX_INPUT),
         )
         return observation, alike

@@ -22,6 +22,7 @@ NOBODY = -1
 _DECAY = 0.98  # per step, of the work and the samples that are remembered
 _PRIOR_SAMPLES = 4  # so that a newcomer's first long clip does not count as lasting bad luck
 _FAIRNESS = 4  # a worker with a tenth too few samples counts as half again as slow
+_LAST_RESORT = 1e30  # a finishing time that only the worker that has missed the sample exceeds
 
 
 class Items(NamedTuple):
@@ -36,40 +37,57 @@ class Items(NamedTuple):
     missed_by: IntArray
 
 
+class Packing(NamedTuple):
+    """Who computes the N samples of one step.
+
+    Attributes:
+        owners: The index of the worker that computes each sample, of shape (..., N).
+        loads: Each worker's work, rounded to whole units, of shape (..., workers).
+        counts: Each worker's number of samples, of shape (..., workers).
+    """
+
+    owners: IntArray
+    loads: IntArray
+    counts: IntArray
+
+
 class Packer(WorkerIndexed):
-    """Assigns the samples of each step of one swarm. `shape` is `(workers,)`."""
+    """Assigns the samples of each step. `shape` is `(..., workers)`, and all swarms get the same samples."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self._work = np.full(shape, float(_PRIOR_SAMPLES))  # in samples of average cost
         self._samples = np.full(shape, float(_PRIOR_SAMPLES))
 
-    def pack(self, items: Items, shares: IntArray, due: BoolArray) -> IntArray:
-        """Return the index of the worker that computes each sample, of shape (N,).
+    def pack(self, items: Items, shares: IntArray, due: BoolArray) -> Packing:
+        """Give each sample to a worker. The result affects later steps only once it is passed to `record`.
 
         Args:
             items: The samples.
-            shares: The units of work that each worker should get, of shape (workers,).
+            shares: The units of work that each worker should get, of shape (..., workers).
             due: Mask of the workers that must get a sample, even if the cheapest exceeds their share.
         """
-        workers = np.arange(len(shares))
         capacity = np.maximum(shares, 1e-3)  # a worker without a share is the last resort for a missed sample
         handicap = np.maximum(1.0, self._work / self._samples) ** _FAIRNESS
-        loads = np.zeros(len(shares))
-        owners = np.zeros(len(items.units), np.int64)
+        workers = np.arange(shares.shape[-1])
+        loads = np.zeros(shares.shape)
+        owners = np.zeros((*shares.shape[:-1], len(items.units)), np.int64)
         for placed, sample in enumerate(np.argsort(-items.units, kind="stable")):
-            units = items.units[sample]
+            units, samples_left = items.units[sample], len(items.units) - placed
             finish = (loads + units) / capacity
             if units > UNITS_PER_SAMPLE:
                 finish *= handicap
-            waiting = due & (loads == 0)
-            if waiting.sum() >= len(owners) - placed:
-                finish[~waiting] = np.inf
+            if samples_left <= len(workers):
+                waiting = due & (loads == 0)
+                finish[~waiting & (waiting.sum(axis=-1, keepdims=True) >= samples_left)] = _LAST_RESORT
             # A sample that is missed twice is never trained on, so another worker gets the second try.
-            is_allowed = (workers != items.missed_by[sample]) | (len(workers) == 1)
-            owners[sample] = workers[is_allowed][finish[is_allowed].argmin()]
-            loads[owners[sample]] += units
+            if items.missed_by[sample] != NOBODY:
+                finish[..., items.missed_by[sample]] = np.inf
+            owners[..., sample] = finish.argmin(axis=-1)
+            loads += units * (owners[..., sample, None] == workers)
+        return Packing(owners, np.rint(loads).astype(np.int64), (owners[..., None] == workers).sum(axis=-2))
 
-        self._work = _DECAY * self._work + loads / UNITS_PER_SAMPLE
-        self._samples = _DECAY * self._samples + np.bincount(owners, minlength=len(shares))
-        return owners
+    def record(self, packing: Packing) -> None:
+        """Remember each worker's work and samples in a step, to even out their ratio in later steps."""
+        self._work = _DECAY * self._work + packing.loads / UNITS_PER_SAMPLE
+        self._samples = _DECAY * self._samples + packing.counts

@@ -14,8 +14,8 @@ import numpy as np
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed, lower_median
 from hydra_node.batching.estimator import History
 from hydra_node.batching.learned import Learned
-from hydra_node.batching.packing import Items, Packer
-from hydra_node.batching.policy import BatchPolicy, Equal, Realize, WaterFill
+from hydra_node.batching.packing import Items
+from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
 from hydra_node.batching.telemetry import MAX_SAMPLES, MAX_SECONDS, Telemetry
 from hydra_node.batching.water_filling import Batch
 from hydra_node.errors import HydraError
@@ -89,7 +89,6 @@ class BatchPlanner:
         self._members: tuple[str, ...] = ()
         self._latest: dict[str, Telemetry] = {}
         self._check = TelemetryCheck((0,))
-        self._packer = Packer((0,))
         self._padded_plans = deque[dict[str, int]](maxlen=_KEPT_PLANS)
 
     def plan(self, batch: Batch, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> dict[str, int]:
@@ -103,36 +102,31 @@ class BatchPlanner:
         Returns:
             Each member's local batch size. They sum to the global batch.
         """
-        return dict(zip(members, self._plan(batch, tuple(members), telemetry).tolist(), strict=True))
+        self._update(tuple(members), telemetry)
+        sizes = self._policy.plan(batch, np.ones(len(members), dtype=bool))
+        self._padded_plans.append(dict(zip(members, batch.padded(sizes).tolist(), strict=True)))
+        return dict(zip(members, sizes.tolist(), strict=True))
 
     def assign(self, items: Items, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> list[str]:
         """Return the member that computes each sample of the next step, if samples differ in cost.
 
         The other arguments are as for `plan`, except that a report counts units of work instead of samples.
         """
-        owners: list[int] = []
+        self._update(tuple(members), telemetry)
+        packing = self._policy.assign(items, np.ones(len(members), dtype=bool))
+        self._padded_plans.append(dict(zip(members, packing.loads.tolist(), strict=True)))
+        return [members[index] for index in packing.owners]
 
-        def realize(shares: IntArray, due: BoolArray) -> IntArray:
-            owners.extend(self._packer.pack(items, shares, due).tolist())
-            return np.rint(np.bincount(owners, items.units, len(members))).astype(np.int64)
-
-        self._plan(Batch(round(items.units.sum())), tuple(members), telemetry, realize)
-        return [members[index] for index in owners]
-
-    def _plan(
-        self, batch: Batch, members: tuple[str, ...], telemetry: Mapping[str, Telemetry], realize: Realize | None = None
-    ) -> IntArray:
+    def _update(self, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> None:
+        """Learn from the reports on the previous step, and then follow any change of membership."""
         self._observe(telemetry)
         if members != self._members:
             known = {member: index for index, member in enumerate(self._members)}
             indices = np.array([known.get(member, -1) for member in members])
-            for state in (self._policy, self._check, self._packer):
+            for state in (self._policy, self._check):
                 state.reindex(indices)
             self._latest = {member: self._latest[member] for member in members if member in self._latest}
             self._members = members
-        sizes = self._policy.plan(batch, np.ones(len(members), dtype=bool), realize)
-        self._padded_plans.append(dict(zip(members, batch.padded(sizes).tolist(), strict=True)))
-        return sizes
 
     def _observe(self, telemetry: Mapping[str, Telemetry]) -> None:
         """Sanitize the reports not seen before and pass them to the policy."""

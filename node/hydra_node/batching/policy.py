@@ -1,7 +1,6 @@
 """The batch policy interface and the analytic policies."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 from dataclasses import dataclass
 
 import numpy as np
@@ -17,14 +16,12 @@ from hydra_node.batching.arrays import (
 )
 from hydra_node.batching.estimator import CostEstimator
 from hydra_node.batching.fairness import Turns
+from hydra_node.batching.packing import Items, Packer, Packing
 from hydra_node.batching.proven_speed import ProvenSpeed
 from hydra_node.batching.water_filling import Batch, water_fill
 
 PAY_DECAY = 0.99  # per step, of a difference in pay
 _FIRST_SHARE = 0.125  # of an equal share
-
-Realize = Callable[[IntArray, BoolArray], IntArray]
-"""Fills the chosen sizes with whole samples, given also who is due for a turn. Returns the work that each one got."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +49,7 @@ class BatchPolicy(WorkerIndexed, ABC):
         self.costs = CostEstimator(shape)
         self.proven = ProvenSpeed(shape)
         self.turns = Turns(shape)
+        self.packer = Packer(shape)
         self.surplus = np.zeros(shape)
         self._bounds: Bounds | None = None  # of the latest plan
 
@@ -68,30 +66,46 @@ class BatchPolicy(WorkerIndexed, ABC):
         workers = self._bounds.present.sum(axis=-1, keepdims=True)
         self.costs.observe(samples, compute, overhead, send, total=self._bounds.batch.total, workers=workers)
 
-    def plan(self, batch: Batch, present: BoolArray, realize: Realize | None = None) -> IntArray:
+    def plan(self, batch: Batch, present: BoolArray) -> IntArray:
         """Choose the local batch sizes of the next step.
 
         Args:
             batch: The samples to divide.
             present: Mask of the available workers. The others return as newcomers.
-            realize: Needed if samples differ in cost. `batch` and the sizes then count units of work; see `packing`.
 
         Returns:
-            Integer sizes with zero for absent workers. Without `realize`, they sum to the batch along the last axis.
+            Integer sizes with zero for absent workers. They sum to the batch along the last axis.
         """
-        self.forget(~present)
-        due = self.turns.due(batch.total, present)
-        self._bounds = Bounds(batch, present, due.astype(np.float64), self._most(batch, present))
-        sizes = self._limit_to_proven(self.choose(self._bounds), self._bounds)
-        if realize:
-            sizes = realize(sizes, due)
-        self.turns.record(sizes, due)
-        self.surplus = PAY_DECAY * self.surplus + present * (sizes / swarm_mean(sizes, present) - 1)
+        sizes, due = self._shares(batch, present)
+        self._record(sizes, sizes, due, present)
         return sizes
+
+    def assign(self, items: Items, present: BoolArray) -> Packing:
+        """Choose a worker for each sample of the next step. This method replaces `plan` if samples differ in cost.
+
+        The policy then divides units of work, and `observe` expects the result's `loads` as the local batch sizes.
+        """
+        shares, due = self._shares(Batch(round(items.units.sum())), present)
+        packing = self.packer.pack(items, shares, due)
+        self.packer.record(packing)
+        self._record(packing.counts, packing.loads, due, present)
+        return packing
 
     @abstractmethod
     def choose(self, bounds: Bounds) -> IntArray:
-        """Return the local batch sizes. `plan` calls it once per step."""
+        """Return the local batch sizes. `plan` and `assign` call it once per step."""
+
+    def _shares(self, batch: Batch, present: BoolArray) -> tuple[IntArray, BoolArray]:
+        """Return each worker's share of the batch, and a mask of the workers that are due for a turn."""
+        self.forget(~present)
+        due = self.turns.due(batch.total, present)
+        self._bounds = Bounds(batch, present, due.astype(np.float64), self._most(batch, present))
+        return self._limit_to_proven(self.choose(self._bounds), self._bounds), due
+
+    def _record(self, samples: IntArray, work: IntArray, due: BoolArray, present: BoolArray) -> None:
+        # A turn is one sample. Counted in units of work, it would look like a wanted share, and never back off.
+        self.turns.record(samples, due)
+        self.surplus = PAY_DECAY * self.surplus + present * (work / swarm_mean(work, present) - 1)
 
     def _limit_to_proven(self, sizes: IntArray, bounds: Bounds) -> IntArray:
         """Move the samples that a worker's proven speed does not justify to the other workers."""

@@ -79,6 +79,18 @@ def test_a_machine_that_is_too_slow_for_any_clip_still_gets_turns() -> None:
     assert run("rl", EQUAL | {"trainer5": 0.05}).pay["trainer5"] > 1
 
 
+def test_the_turns_of_a_machine_that_delays_every_step_back_off() -> None:
+    planner, speeds = Planner("waterfill", 16, costs=clip_costs()), {"fast": 1.0, "slow": 0.002}
+    state, reports, turns = SamplerState(), dict[str, Telemetry](), 0
+    for _ in range(64):
+        plan = planner.plan(state, tuple(speeds), reports)
+        state = state.after(plan, speeds, 16)
+        work = {name: planner.work(ranges) for name, ranges in plan.items()}
+        reports = {name: Telemetry(units, units / speeds[name]) for name, units in work.items()}
+        turns += work["slow"] > 0
+    assert 4 <= turns <= 10
+
+
 def test_another_trainer_gets_the_samples_that_one_has_missed() -> None:
     planner, members = Planner("equal", 8, costs=clip_costs()), ("steady", "late")
     state = SamplerState()
