@@ -227,7 +227,7 @@ def train(updates: int, seed: int, out: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--updates", type=int, default=14_000)
+    parser.add_argument("--updates", type=int, default=12_000)
     parser.add_argument("--out", type=Path, default=PACKAGED_WEIGHTS)
     options = parser.parse_args()
     torch.set_num_threads(1)

@@ -129,12 +129,13 @@ class Learned(BatchPolicy):
         """Return the network's actions, with the shape (len(Action), ..., workers)."""
         return np.stack(network(self._weights or pretrained_weights(), *observation.inputs()))
 
-    def _slow_start(self, bounds: Bounds, compute: FloatArray) -> Bounds:
+    def _slow_start(self, bounds: Bounds, plain: IntArray, compute: FloatArray) -> Bounds:
         """Keep a worker that has only had small batches near what it has shown it can do in `compute` seconds.
 
         The network may suspect that such a worker only looks slow. If it is wrong, everyone waits. But a fixed
         cost does make a small batch look slow, and a strict limit would keep that batch small for good. So a batch may
-        grow beyond the limit for as long as the worker's time per sample keeps falling.
+        grow beyond the limit for as long as the worker's time per sample keeps falling. The limit is never below
+        `plain`, the water-filling share, which is larger if other workers lack the memory or have slow links.
         """
         batch = bounds.batch
         largest = np.fmax.reduce(self.costs.fractions.values) * batch.total
@@ -143,9 +144,8 @@ class Learned(BatchPolicy):
         budget = np.where(latest < previous - _SPEEDUP, _MAX_GROWTH * in_time, in_time)
         share = batch.total / bounds.present.sum(axis=-1, keepdims=True)
         is_small = np.maximum(in_time, largest) < _SMALL_SHARE * share
-        most = np.where(is_small, batch.affordable(budget).clip(1, bounds.most), bounds.most)
-        fits = most.sum(axis=-1, keepdims=True) >= batch.total
-        return replace(bounds, most=np.where(fits, most, bounds.most))
+        limit = np.maximum(batch.affordable(budget), plain).clip(1, bounds.most)
+        return replace(bounds, most=np.where(is_small, limit, bounds.most))
 
     def _observation(self, bounds: Bounds) -> tuple[Observation, FloatArray]:
         """Return the observation, and which workers look alike.
@@ -242,9 +242,10 @@ class Learned(BatchPolicy):
         erratic = variation > _seconds_saved(log_cost, overhead, compute, present)
         noise = np.nan_to_num(lower_median(costs.noise), nan=_FIRST_NOISE)
         doubt = np.where(erratic, 1.0, noise + variation / compute)
-        bounds = self._slow_start(bounds, compute - centered(overhead).clip(min=0.0))
+        plain = water_fill(batch, overhead, np.exp(log_cost), least=bounds.least, most=bounds.most)
+        bounds = self._slow_start(bounds, plain, compute - centered(overhead).clip(min=0.0))
         observation = Observation(
-            _protect_small_shares(bounds, log_cost, overhead, doubt),
+            _protect_small_shares(bounds, plain, doubt),
             log_cost,
             overhead,
             compute,
@@ -256,12 +257,11 @@ class Learned(BatchPolicy):
         return observation, alike
 
 
-def _protect_small_shares(bounds: Bounds, log_cost: FloatArray, overhead: FloatArray, doubt: FloatArray) -> Bounds:
-    """Let the network cut a slow worker's water-filling share only by the fraction `doubt`.
+def _protect_small_shares(bounds: Bounds, plain: IntArray, doubt: FloatArray) -> Bounds:
+    """Let the network cut a slow worker's water-filling share, `plain`, only by the fraction `doubt`.
 
     Dropping such a worker costs the swarm too little for the reward to notice, but a large swarm has many of them.
     """
-    plain = water_fill(bounds.batch, overhead, np.exp(log_cost), least=bounds.least, most=bounds.most)
     is_small = plain < _SMALL_SHARE * swarm_mean(plain, bounds.present)
     return replace(bounds, least=np.maximum(bounds.least, is_small * np.floor(plain * (1 - doubt))))
 
