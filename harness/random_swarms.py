@@ -14,6 +14,7 @@ from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, Items
 from hydra_node.batching.water_filling import Batch, water_fill
 
 _SPEECH_JOBS = 0.3  # of all jobs
+_TINY_BATCHES = 0.08  # of the others; a sponsor can choose a batch with fewer samples than trainers
 _DRAWS = 4  # of the noise in a step: the first happens, and the others make its expected duration more precise
 _EARLY_PAUSE_RATE = 0.08  # per swarm, in each of the first steps, while caches and connections are cold
 _PARTS = 100  # of a sample, in ideal sizes
@@ -48,6 +49,8 @@ def random_job(rng: np.random.Generator) -> RandomJob:
     if rng.random() < _SPEECH_JOBS:
         clips = int(rng.choice([32, 48, 64, 96, 128]))
         return RandomJob(workers, Batch(UNITS_PER_SAMPLE * clips), cost_spread=rng.uniform(0.3, 1.1))
+    if rng.random() < _TINY_BATCHES:
+        return RandomJob(workers, Batch(int(rng.integers(3, 17))))
     total = int(rng.choice([32, 48, 64, 128, 128, 256, 256, 384, 512, 512]))
     has_fixed_shapes = rng.random() < 0.3  # texts of uneven length need no rounding to micro-batches
     micro_batch = max(total // int(rng.choice([16, 16, 32, 64])), 2) if has_fixed_shapes else 1
