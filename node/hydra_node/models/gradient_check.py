@@ -134,7 +134,7 @@ def _affordable_part(drafted: Draft, program: Program, train: SampleSource) -> t
     buckets = tuple(each for each in program.manifest.buckets if each.rows * each.length <= limit)
     length = buckets[-1].length
     is_cut = length < program.manifest.max_length
-    program = replace(program, manifest=program.manifest.replace(buckets=buckets))
+    program = replace(program, manifest=program.manifest.replace(buckets=buckets, sample_buckets=b""))
     if not is_cut:
         return program, train
     sequences = [feed for feed in program.manifest.feeds if feed.is_sequence]
