@@ -145,7 +145,7 @@ def read_config(folder: Path) -> Any:
         raise UnsupportedModelError(
             f"{config.model_type} is an encoder-decoder model other than Whisper, which Hydra does not support",
             expected=f"a model for {SUPPORTED_TASKS}",
-            remedy="omit --model, or name a decoder-only language model, which can learn from the same pairs of texts",
+            remedy="choose another --model: a decoder-only language model can learn from the same pairs of texts",
         )
     if _has_experts(config):
         raise UnsupportedModelError(
