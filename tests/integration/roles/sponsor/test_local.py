@@ -180,13 +180,14 @@ def test_a_paid_job_with_one_trainer_ends_at_the_same_digest(home: Path, hydra: 
         assert hydra("wallet", "new", name).returncode == 0
         assert hydra("devnet", "fund", name).returncode == 0
     stake(client_of(home, "vera"), Role.VALIDATOR, 600 * 10**18)
-    quantized = replace(table, links="home", spec={"codec": "int4"})
+    plain = replace(table, spec={"seats": 1})  # a checkpoint holds its spec, and a paid job is planned for a crowd
+    quantized = replace(table, links="home", spec={"seats": 1, "codec": "int4"})
     sponsor = Client(Config(home=home, wallet="me"), password=PASSWORD)
     with (
         started(home, "run", "--wallet", "vera", module="hydra_validator"),
         started(home, "stake-and-train", "--wallet", "tom", "--stake", "300", "--follow"),
     ):
-        for name, each in (("plain", table), ("quantized", quantized)):
+        for name, each in (("plain", plain), ("quantized", quantized)):
             request = replace(each, training=replace(each.training, validation_split=0))  # both export the last step
             local = newcomer.train_locally(request, tmp_path / f"local-{name}.safetensors")
             job = sponsor.create_job(
