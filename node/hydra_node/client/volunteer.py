@@ -183,7 +183,7 @@ class Volunteer:
         self.start_at_login(enabled=False)
 
     def pause(self, hours: float | None = None) -> None:
-        """Have the trainers finish their step and free their memory, for some `hours` or until `resume`."""
+        """Have the trainers stop computing and free their memory, for some `hours` or until `resume`."""
         require_type("hours", hours, float | None)
         if hours is not None and not 0 < hours <= MAX_PAUSE_HOURS:
             raise InvalidOptionError(f"invalid pause of {hours} hours", expected=f"above 0, up to {MAX_PAUSE_HOURS}")
