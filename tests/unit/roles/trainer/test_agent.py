@@ -47,6 +47,7 @@ def make_trainer(
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: state)
     monkeypatch.setattr("hydra_node.roles.trainer.monitor.TICK_SECONDS", 0.001)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.JobEarnings.follow_rounds", forever)
+    monkeypatch.setattr("hydra_node.roles.trainer.session.has_pinned_dataset", lambda *_: True)
     monkeypatch.setattr(TrainingSession, "_build_swarm", build_swarm)
     monkeypatch.setattr(TrainingSession, "fetch_checkpoint", AsyncMock())
     monkeypatch.setattr(JobMonitor, "_read_history", MagicMock())
