@@ -1,0 +1,123 @@
+"""What a validator has found out about a campaign's submissions so far (protocol `checks/1`).
+
+A validator checks each submission when it arrives, so that people can review a campaign while it is open. A check is one
+validator's advice, and decides no pay: the final scores use a seed that is drawn only after the campaign has closed.
+The validator keeps its checks for as long as it keeps the campaign's data.
+
+A request names submissions, and the response holds those of them that the validator has checked. Neither side has a
+session to lose, and a caller can turn to another validator at any time.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from itertools import islice
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.p2p.errors import MalformedFrameError, PeerError
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.access import may_read_rows
+from hydra_node.protocol.campaigns.quality import ClipMeasures
+from hydra_node.protocol.campaigns.scores import MAX_ITEMS
+from hydra_node.system.schema import Document
+
+PROTOCOL = "checks/1"
+REQUEST_SECONDS = 30.0
+SUBMISSIONS_AT_ONCE = 256
+
+_log = logging.getLogger(__name__)
+
+
+class CheckedItem(msgspec.Struct, frozen=True, array_like=True):
+    """The check of one item.
+
+    Attributes:
+        reason: Why the validator would reject the item, such as "near-duplicate", or "" if it would accept the item.
+        anomaly: How unlike the reference the item is, according to the anomaly detector. It is 0 without a detector.
+        clip: The measures of a recording, for `quality.doubt_clips`. Other items and malformed ones have none.
+    """
+
+    reason: Annotated[str, Meta(max_length=100)]
+    anomaly: int = 0
+    clip: ClipMeasures | None = None
+
+
+class CheckedSubmission(Document, frozen=True, kw_only=True):
+    """The check of the submission with an on-chain `id`. It has no `items` if a `fault` rejects all of them."""
+
+    id: Annotated[int, Meta(ge=0)]
+    fault: Annotated[str, Meta(max_length=200)] = ""
+    items: Annotated[tuple[CheckedItem, ...], Meta(max_length=MAX_ITEMS)] = ()
+
+
+class _Request(Document, frozen=True, kw_only=True):
+    campaign: Annotated[int, Meta(ge=1, lt=2**31)]
+    submissions: Annotated[tuple[Annotated[int, Meta(ge=0, le=2**63 - 1)], ...], Meta(max_length=SUBMISSIONS_AT_ONCE)]
+
+
+def serve_checks(
+    host: Host, client: ChainClient, read: Callable[[int, Sequence[int]], list[CheckedSubmission]]
+) -> None:
+    """Answer `fetch_checks` as a validator. On a hosted network, only those who may read the rows get an answer.
+
+    Args:
+        host: The validator's node.
+        client: The validator's connection to the chain.
+        read: Returns the stored checks, given a campaign and IDs of submissions. It is called in a thread, and may
+            return only the first few checks if they are large.
+    """
+    serving = HandlerThreads("checks", host.node.subnet, threads=1)
+
+    def answer(peer: PeerId, request: _Request) -> bytes:
+        found = read(request.campaign, request.submissions)
+        is_entitled = bool(found) and may_read_rows(host, client, request.campaign, peer)
+        return msgspec.msgpack.encode(found if is_entitled else [])
+
+    async def respond(peer: PeerId, message: Message) -> Message:
+        try:
+            request = msgspec.msgpack.decode(message.body, type=_Request)
+        except msgspec.DecodeError as error:
+            raise MalformedFrameError(f"a request for checks is malformed: {error}") from None
+        return Message(payload=await serving.run(peer, answer, peer, request))
+
+    host.node.handle(PROTOCOL, respond)
+
+
+async def fetch_checks(
+    host: Host, validators: Iterable[PeerId], campaign: int, submissions: Iterable[int]
+) -> AsyncIterator[list[CheckedSubmission]]:
+    """Yield, in batches, the checks that a campaign's validators have of the `submissions` with these IDs.
+
+    A submission is left out if no validator that can be reached has checked it yet. Ask for it again later.
+    """
+    missing = dict.fromkeys(submissions)
+    for peer in validators:
+        unasked = missing.copy()
+        while asked := tuple(islice(unasked, SUBMISSIONS_AT_ONCE)):
+            try:
+                found = await _request(host, peer, _Request(campaign=campaign, submissions=asked))
+            except (PeerError, msgspec.DecodeError) as error:
+                _log.info("no checks of campaign %d from %s: %s", campaign, peer, error)
+                break
+            # A validator may answer only a part at a time, so the rest is asked for until an answer is empty.
+            for submission in found or asked:
+                del unasked[submission]
+            for submission in found:
+                del missing[submission]
+            if found:
+                yield list(found.values())
+
+
+async def _request(host: Host, peer: PeerId, request: _Request) -> dict[int, CheckedSubmission]:
+    """Return the checks with which a validator answers, by ID. Those that were not asked for are ignored."""
+    reply = await host.node.request(peer, PROTOCOL, msgspec.msgpack.encode(request), timeout=REQUEST_SECONDS)
+    decode = msgspec.msgpack.Decoder(list[CheckedSubmission]).decode
+    found = await asyncio.to_thread(decode, reply.payload)
+    return {check.id: check for check in found if check.id in request.submissions}
