@@ -170,7 +170,7 @@ _verify-demo:
 	$(MAKE) demo CHAIN=ganache
 
 $(filter _verify-contracts%,$(VERIFY_PARTS:%=_verify-%)): $(SLITHER)
-_verify-scoring $(filter _verify-commands%,$(VERIFY_PARTS:%=_verify-%)): $(CLUSTER)
+$(filter _verify-commands%,$(VERIFY_PARTS:%=_verify-%)): $(CLUSTER)
 _verify-schedules-%: DISTRIBUTION = worksteal
 
 _verify-%:

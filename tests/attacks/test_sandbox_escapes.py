@@ -22,7 +22,7 @@ from hydra_node.system.sandbox.process import call_once
 from hydra_validator.audit import sandboxed as audit
 from hydra_validator.campaign import sandboxed as campaign
 from hydra_validator.committee.workers import Workers
-from hydra_validator.scoring.pieces import PIECE
+from hydra_validator.scoring.feature_store import PIECE
 from tests.support import escapes
 from tests.support.escapes import Targets
 from tests.support.exact.opencl import DEVICE, require_opencl
@@ -121,12 +121,12 @@ async def test_the_sandbox_of_a_campaign(
     )
     submissions = [campaign.StoredSubmission(1, "ann", job.add(pack(items[60:])), count)]
     workers = Workers()
-    scoring = campaign.Scoring(workers, 1, campaign.CampaignFiles.of(policy, job.ipfs, ""), 60)
+    scoring = campaign.Scoring(workers, 1, campaign.CampaignFiles.of(policy, job.ipfs, tmp_path / "features"), 60)
     await scoring.rehearse()
     confined = await scoring.score(submissions, 0)
 
-    grant = scoring.campaign.grant
+    grant = scoring.campaign.caching_grant
     assert await workers.run("kernels", partial(escapes.compiled_here), workers.limits(0), grant) == []
     assert call_once(partial(escapes.attempt, targets), workers.limits(0), grant) == []
     monkeypatch.setattr(campaign, "PipedClient", lambda: job.ipfs)
-    assert confined == campaign.score(policy, submissions, 0, "")
+    assert confined == campaign.score(policy, submissions, 0, str(tmp_path / "empty"))

@@ -13,7 +13,7 @@ from hydra_node.protocol.access import require_reader
 from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
-from hydra_node.system import extras, ray_cluster
+from hydra_node.system import extras
 from hydra_node.system.options import Options
 from hydra_node.system.sandbox import confinement
 from hydra_node.system.sandbox.confinement import Reach
@@ -44,8 +44,6 @@ class ValidatorOptions(Options):
     """Lowest yearly return on allocated stake, in percent."""
     device: str = "cpu"
     """Device for audits: "cpu", "opencl:N", or "auto" for whichever is faster."""
-    ray: str = ""
-    """Address of a Ray cluster to score on, such as "auto"."""
     no_announce: bool = False
     """Do not publish the node's address on chain, even if it is public or the chain is local."""
 
@@ -68,7 +66,6 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
     if session.config.announce:
         options.reject_changed("--announce", "no_announce")
     device = _checked(options.device)
-    ray = options.ray
     chain = session.connect(signing=True, daemon=True)
 
     def wei(amount: Amount) -> int | None:
@@ -82,9 +79,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
         wei(options.storage_fee),
         wei(options.max_bond),
     )
-    if ray:
-        ray_cluster.connect(ray)
-    if shortfall := confinement.shortfall(Reach.CLUSTER if ray else Reach.of(device)):
+    if shortfall := confinement.shortfall(Reach.of(device)):
         session.note(f"warning: {shortfall}")
     total = confirm_stake(session, chain, Role.VALIDATOR, options.stake)
 
@@ -95,7 +90,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
             text = f"validator {chain.address} at {host.address}"
             details = {"address": chain.address, "peer": str(host.peer_id), "listen": str(host.address)}
             report(Notice(text, ValidatorTopic.VALIDATOR_STARTED, details=details))
-            services = replace(Services.create(host, chain, report, device, ray), is_retiring=me.must_retire)
+            services = replace(Services.create(host, chain, report, device), is_retiring=me.must_retire)
             is_automatic = not (options.no_announce or session.config.announce)
             await Validator(services, node.secrets(), total, policy, agent_class, is_automatic).run()
 

@@ -13,9 +13,12 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.access import may_read_rows
+from hydra_node.protocol.campaigns.checks import serve_checks
 from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_node.session.recovery import Recovery
 from hydra_node.system import extras
+from hydra_validator.campaign.checking import CheckLog
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
 from hydra_validator.committee.agenda import Agenda
@@ -55,6 +58,8 @@ class Validator:
         services = self.services
         recovery = Recovery(services.host.directory, services.report)
         await recovery.run(self._register)
+        may_read = partial(may_read_rows, services.host, services.watch.client)
+        serve_checks(services.host, lambda campaign, ids: CheckLog.of(services, campaign).read(ids), may_read)
         async with in_background(
             recovery.watch_disk(),
             recovery.run(services.watch.run),

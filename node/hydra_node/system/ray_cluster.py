@@ -1,4 +1,4 @@
-"""The connection to a Ray cluster, for `job verify --ray` and a validator's `--ray`.
+"""The connection to a Ray cluster, for `job verify --ray`.
 
 Ray exchanges pickled objects, so a cluster and its client can run any code on each other.
 """

@@ -22,10 +22,13 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.campaigns.checks import CheckedSubmission, fetch_checks, serve_checks
 from hydra_node.protocol.claims import reward_tree, settle_bonds
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.admission import commit_authorization
 from hydra_node.roles.contributor.submit import commitment_of
+from hydra_validator.campaign.checking import CheckLog
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs
 from hydra_validator.scoring.report import verify
@@ -244,3 +247,34 @@ async def test_a_juror_scores_a_campaign_whose_terms_it_would_have_declined(worl
         skip_time(client, OFFER.duration)
         lifecycle.advance(client, job)
         assert await assess(services, job) < WINDOW
+
+
+async def test_submissions_are_checked_while_a_campaign_is_open_and_after_a_restart(world: World) -> None:
+    async with validator(world) as services:
+        host, client = services.host, services.watch.client
+        campaign = await open_campaign(world, host)
+        form_committee(client, campaign.id)
+        data = campaign.data()
+        log = CheckLog.of(services, campaign.id)
+        serve_checks(host, lambda _, submissions: log.read(submissions), may_read=lambda *_: True)
+
+        async def submit_and_check(*, raw_leaves: bool) -> CheckedSubmission:
+            """Start a new judge, as after a restart, and return its check of a new submission."""
+            cid = unixfs.import_stream(io.BytesIO(data.payload), host.store.put, raw_leaves=raw_leaves).cid
+            committed = await campaign.commit(client, [data.reveal_args(str(cid))])
+            await campaign.reveal(client, committed)
+            client.history.refresh()
+            judge = CampaignJudge(services, campaign.id)
+            async with in_background(services.watch.run(), judge.run(), judge.follow()), asyncio.timeout(300):
+                await services.watch.until(lambda: log.read(list(committed)))
+            async with Host.start(world.folder / "reviewer", bootstrap=[str(host.address)]) as reviewer:
+                [[check]] = [
+                    each async for each in fetch_checks(reviewer, [host.peer_id], campaign.id, [1, *committed])
+                ]
+            return check
+
+        original = await submit_and_check(raw_leaves=True)
+        copy = await submit_and_check(raw_leaves=False)
+    accepted = [place for place, item in enumerate(original.items) if not item.reason]
+    assert len(accepted) >= HONEST_PRICES and any(item.anomaly for item in original.items)
+    assert {copy.items[place].reason for place in accepted} == {"exact-duplicate"}

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 
 from hydra_node.chain.bindings.events import JobEnded, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
@@ -26,10 +27,11 @@ from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolic
 from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.terms import InvalidTermsError
-from hydra_node.system import extras
+from hydra_node.system import extras, filesystem
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign import sandboxed
+from hydra_validator.campaign.checking import Checker, CheckLog
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, reveals_of
 from hydra_validator.campaign.sandboxed import Scoring
 from hydra_validator.committee import resources
@@ -45,7 +47,7 @@ from hydra_validator.committee.judge import (
     VoteInputs,
     reimburse,
 )
-from hydra_validator.committee.retention import keep, keep_from
+from hydra_validator.committee.retention import job_folder, keep, keep_from
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.events import ValidatorTopic
 from hydra_validator.scoring import report
@@ -91,14 +93,40 @@ class CampaignJudge(Judge):
         self._loaded: _Campaign | None = None
         self._loading = asyncio.Lock()
         self._first_requested_at: int | None = None  # chain time, in a vote
+        self._failed_checks = Counter[int]()  # by submission; `run` is called again after a failure
         self._scores: dict[tuple[bytes, frozenset[Reveal]], CampaignScore] = {}
 
     async def run(self) -> None:
-        await self._watch.until(lambda: self._find(JobEnded, final=True))
+        await self._watch.until(lambda: self._has_ended() or self._is_member())
+        if self._is_member():
+            await self._check_submissions()
+        await self._watch.until(self._has_ended)
+        await asyncio.to_thread(filesystem.discard, self._features_folder)
         self.services.custody.campaigns.pop(self.job_id, None)
         if self._loaded:
             self._loaded.payloads.close()
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
+
+    async def _check_submissions(self) -> None:
+        """Check every submission that arrives. The last checks may come after the pay, which does not wait for them."""
+        log = CheckLog.of(self.services, self.job_id)
+        checked = await asyncio.to_thread(log.payloads)
+        if self._has_ended() and (not checked or all(each.id in checked for each in self._reveals())):
+            return  # this also covers a campaign whose data has expired
+        campaign = await self._load()
+        payloads = campaign.payloads
+
+        def arrived() -> list[sandboxed.StoredSubmission]:
+            return list(filter(None, map(payloads.held.get, self._reveals())))
+
+        def has_closed() -> bool:
+            return bool(self._find(RoundOpened) or self._has_ended())
+
+        if self._has_ended():  # after a restart, when `follow` is no longer called
+            await payloads.fetch(self._reveals())
+        checker = Checker(self.services, campaign.scoring, log, arrived, has_closed, checked, self._failed_checks)
+        while await self._watch.until(lambda: checker.is_behind() or self._has_ended()) and checker.is_behind():
+            await checker.catch_up()
 
     async def assess(self) -> float:
         try:
@@ -167,7 +195,7 @@ class CampaignJudge(Judge):
             raise UnsuitableJobError("there was no time to request every submission")
         await race(self._score_early(opened), self._watch.until_time(deadline))
         scorable = await self._scorable()
-        undecided = payloads.held.union(payloads.unchecked).intersection(reveals) - scorable
+        undecided = {*payloads.held, *payloads.unchecked}.intersection(reveals) - scorable
         if self._watch.now - self._first_requested_at < DELIVERY_SHARE * self._job.window:
             undecided |= set(reveals) - scorable - payloads.withheld
         for reveal in undecided:
@@ -196,9 +224,10 @@ class CampaignJudge(Judge):
         included = self._included(proposal.inputs)
         started = self._watch.now
         finished = await self._fetch_until(list(included), deadline)
-        if (included - payloads.held).intersection(payloads.unchecked):
+        missing = included.difference(payloads.held)
+        if missing.intersection(payloads.unchecked):
             raise CouldNotCheckError("could not check an included submission: its sandbox crashed or was stopped")
-        if not included <= payloads.held:
+        if missing:
             return Opinion.WITHHELD if finished or deadline - started >= self._job.window else Opinion.UNKNOWN
         appealed = [event for event in self._find(ResultProposed) if event.vote_id != proposal.inputs.vote_id]
         contested = proposal_of(self._history, appealed[0]) if appealed else None
@@ -214,6 +243,17 @@ class CampaignJudge(Judge):
     @property
     def _job(self) -> Job:
         return lifecycle.job_state(self._history, self.job_id)
+
+    def _has_ended(self) -> bool:
+        return bool(self._find(JobEnded, final=True))
+
+    def _is_member(self) -> bool:
+        """Return whether this validator sits on the campaign's committee. Whoever only verifies has no wallet."""
+        return bool(self._job.started_at) and self._client.sender is not None and self._watch.is_member(self.job_id)
+
+    @property
+    def _features_folder(self) -> Path:
+        return job_folder(self.services, self.job_id) / "features"
 
     @property
     def _terms(self) -> CampaignTerms:
@@ -255,7 +295,7 @@ class CampaignJudge(Judge):
     async def _scorable(self) -> frozenset[Reveal]:
         """Return the submissions that are held, except those that are known to break the scorer."""
         campaign = await self._load()
-        held = campaign.payloads.held.intersection(self._reveals())
+        held = campaign.payloads.held.keys() & self._reveals()
         return frozenset(reveal for reveal in held if reveal.id not in campaign.scoring.unscorable)
 
     async def _load(self) -> _Campaign:
@@ -265,7 +305,7 @@ class CampaignJudge(Judge):
                 terms = lifecycle.opening(self._history, self.job_id).terms
                 spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
                 policy = await asyncio.to_thread(CampaignPolicy.from_bytes, spec, digest=terms.spec_hash)
-                limits = {policy.reference: payload_limit(policy.view, MAX_REFERENCE)}
+                limits = {policy.reference: payload_limit(policy.view, MAX_REFERENCE)} if policy.reference else {}
                 if policy.prompts:
                     limits[policy.prompts.cid] = MAX_PROMPTS_BYTES
                 for cid, limit in limits.items():
@@ -287,7 +327,7 @@ class CampaignJudge(Judge):
 
     async def _open_reference(self, policy: CampaignPolicy) -> Scoring:
         workers = self.services.workers
-        files = sandboxed.CampaignFiles.of(policy, self._host.ipfs, self.services.cluster)
+        files = sandboxed.CampaignFiles.of(policy, self._host.ipfs, self._features_folder)
         call = partial(sandboxed.count_reference, policy)
         limits = workers.limits(seconds=0, memory=0)
         async with workers.paid() if self._job.started_at else workers.trial():
@@ -341,11 +381,11 @@ class CampaignJudge(Judge):
         if key not in self._scores:
             campaign = await self._load()
             await campaign.payloads.fetch(list(included))
-            missing = included - campaign.payloads.held
+            missing = included.difference(campaign.payloads.held)
             if missing:
                 raise ContentNotFoundError(f"no peer provided {pluralize(len(missing), 'included submission')}")
             submissions = [
-                await campaign.payloads.load(reveal) if reveal in included else reveal.rejected(UNAVAILABLE)
+                campaign.payloads.held[reveal] if reveal in included else reveal.rejected(UNAVAILABLE)
                 for reveal in self._reveals()
             ]
             await self._fetch_models(campaign.policy)
@@ -372,7 +412,7 @@ class CampaignJudge(Judge):
             round_id=opened.round,
             budget=job.reward - job.validator_fee,
             seed=await self._watch.seed_after(opened),
-            reference=str(Cid.parse(policy.reference)),
+            reference=policy.reference and str(Cid.parse(policy.reference)),
             price=self._terms.price,
         )
 

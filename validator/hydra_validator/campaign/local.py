@@ -33,7 +33,6 @@ from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_validator.campaign.sandboxed import load_models, load_prompts, load_reference
-from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import NO_MODELS, CampaignScore, RevealedSubmission, score_campaign
 
@@ -151,8 +150,7 @@ class LocalCampaign:
 
     def _score(self, submissions: Sequence[RevealedSubmission]) -> CampaignScore:
         rules: dict[str, Any] = {"models": self.models, "wants": self.wants, "prompts": self.prompts}
-        with using():
-            return score_campaign(self.reference, submissions, self.view, seed=0, languages=self.languages, **rules)
+        return score_campaign(self.reference, submissions, self.view, seed=0, languages=self.languages, **rules)
 
 
 def _files_from_hub(policy: CampaignPolicy, note: Report) -> dict[str, bytes]:

@@ -9,10 +9,12 @@ and costs no bond.
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 
-from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
+import msgspec
+
+from hydra_node.chain.bindings.events import Committed, Invited, Revealed, Revoked
+from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore import tags
@@ -22,7 +24,6 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.assignment import Answers
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
-from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.system.sandbox.confinement import Grant
@@ -46,8 +47,7 @@ _TURN_SECONDS = 10.0
 _MAX_UNCHECKED = 3
 
 
-@dataclass(frozen=True, slots=True)
-class Reveal:
+class Reveal(msgspec.Struct, frozen=True, cache_hash=True):
     """What a submission revealed on chain. `contributor` is lowercase."""
 
     id: int
@@ -68,19 +68,31 @@ class Reveal:
 
 def reveals_of(history: EventStore, job_id: int) -> list[Reveal]:
     """Return the submissions to score, in commit order. The contracts fix them before the round can open."""
-    revoked = {event.submission_id for event in history.find(Revoked, job_id=job_id, deferred=False)}
-    invited = invitations_used(history, job_id)
-    payers = {event.submission_id: event.payer for event in history.find(Committed, job_id=job_id)}
-    reveals = []
-    for event in sorted(history.find(Revealed, job_id=job_id), key=lambda event: event.submission_id):
-        if event.submission_id in revoked:
-            continue
-        used = invited.get(event.submission_id)
-        place = InvitedPlace(used.invitation.lower(), used.max_items) if used else None
-        payload = (event.items_root, event.item_count, event.cid)
-        payer = payers.get(event.submission_id, "")
-        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place, payer))
-    return reveals
+    return list(history.fold(_REVEALS, history, job_id=job_id).values())
+
+
+def _add_reveals(
+    previous: dict[int, Reveal], new: Sequence[Revealed | Revoked], history: EventStore
+) -> dict[int, Reveal]:
+    reveals = previous.copy()
+    for event in new:
+        if isinstance(event, Revealed):
+            reveals[event.submission_id] = _reveal_of(history, event)
+        elif not event.deferred:
+            reveals.pop(event.submission_id, None)
+    return dict(sorted(reveals.items()))
+
+
+def _reveal_of(history: EventStore, event: Revealed) -> Reveal:
+    commit = history.latest(Committed, before=event, submission_id=event.submission_id)
+    assert commit is not None
+    used = history.latest(Invited, before=commit, job_id=commit.job_id, invitation=commit.invitation)
+    place = InvitedPlace(used.invitation.lower(), used.max_items) if used else None
+    payload = (event.items_root, event.item_count, event.cid)
+    return Reveal(event.submission_id, event.contributor.lower(), *payload, place, commit.payer)
+
+
+_REVEALS: Fold[dict[int, Reveal]] = Fold((Revealed, Revoked), {}, _add_reveals)
 
 
 def fault_tag(job_id: int) -> str:
@@ -95,7 +107,7 @@ class Payloads:
     a dead or slow CID delays the others by one start interval. Each payload is decoded by itself in a sandbox.
 
     Attributes:
-        held: The submissions that this node holds.
+        held: The submissions that this node holds, each with what there is to score.
         attempted: The submissions whose download has started.
         withheld: The submissions whose payload no peer provided in some attempt. They may have arrived since.
         unchecked: The submissions that have arrived but are not decoded, and how often in a row decoding crashed or was
@@ -112,7 +124,7 @@ class Payloads:
         workers: Workers,
         grant: Grant,
     ) -> None:
-        self.held: set[Reveal] = set()
+        self.held: dict[Reveal, StoredSubmission] = {}
         self.attempted: set[Reveal] = set()
         self.withheld: set[Reveal] = set()
         self.unchecked = Counter[Reveal]()
@@ -156,7 +168,7 @@ class Payloads:
         blocks = {reveal: self._blocks[reveal] for reveal in self.held}
         has = self._host.store.has
         lost = await asyncio.to_thread(lambda: {reveal for reveal in blocks if not all(map(has, blocks[reveal]))})
-        self.held -= lost
+        self.held = {reveal: stored for reveal, stored in self.held.items() if reveal not in lost}
         self.attempted -= lost
 
     async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> StoredSubmission:
@@ -203,7 +215,7 @@ class Payloads:
         if submission.fault and blocks:
             await self._keep_invalid(blocks)
         self._blocks[reveal] = blocks
-        self.held.add(reveal)
+        self.held[reveal] = submission
 
     async def _keep_invalid(self, blocks: Sequence[Cid]) -> None:
         # Raw links keep the same blocks without following their children, which may be missing or undecodable.

@@ -6,42 +6,61 @@ breaks the scorer thus costs only its own contributor.
 
 import hashlib
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache, cached_property, partial
+from pathlib import Path
 from types import MappingProxyType
-from typing import Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.piped import BlockService, PipedClient
+from hydra_node.protocol.campaigns.abstention import is_too_small
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
+from hydra_node.protocol.campaigns.checks import CheckedItem, CheckedSubmission
 from hydra_node.protocol.campaigns.coverage import distinct
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
+from hydra_node.protocol.campaigns.quality import ClipMeasures
 from hydra_node.protocol.campaigns.scores import Standing
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
-from hydra_node.system.sandbox.confinement import Grant, Reach
-from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_validator.committee.workers import Workers
-from hydra_validator.scoring.pieces import using
-from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, check_reference, score_campaign
+from hydra_node.system.sandbox.confinement import Grant
+from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
+from hydra_validator.committee.workers import LIBRARY_BYTES, Workers
+from hydra_validator.scoring import rule
+from hydra_validator.scoring.score import (
+    NO_MODELS,
+    CampaignScore,
+    CampaignScorer,
+    RevealedSubmission,
+    SubmissionScore,
+    check_reference,
+    fit_scorer,
+    score_campaign,
+)
+
+if TYPE_CHECKING:
+    from hydra_validator.scoring.sound.measures import ClipMeter
 
 _TRIAL_ITEMS = 32
 TIME_MARGIN = 10  # a busy machine may take this many times the estimate
+_MEASURING_FACTOR = 10  # measuring a recording takes up to this many times as long as scoring it
 
 
 class CampaignFiles(NamedTuple):
-    """A campaign's policy, the blocks that its sandboxes may read, and the address of a Ray cluster or ""."""
+    """A campaign's policy, the blocks that its sandboxes may read, and the folder in which they cache features."""
 
     policy: CampaignPolicy
     blocks: BlockService
-    cluster: str
+    folder: Path
 
     @classmethod
-    def of(cls, policy: CampaignPolicy, ipfs: IpfsClient, cluster: str) -> Self:
+    def of(cls, policy: CampaignPolicy, ipfs: IpfsClient, folder: Path) -> Self:
         """Return the files that a policy names: its reference, its prompts and its models."""
         blocks = BlockService(ipfs)
         blocks.allow(policy.reference)
@@ -49,12 +68,22 @@ class CampaignFiles(NamedTuple):
             blocks.allow(policy.prompts.cid)
         for model in policy.models.values():
             blocks.allow(*model.files.values())
-        return cls(policy, blocks, cluster)
+        return cls(policy, blocks, folder)
 
     @property
     def grant(self) -> Grant:
         """What the campaign's sandboxes may reach."""
         return Grant(serve=self.blocks.serve, kernels=_kernels_for(self.policy))
+
+    @property
+    def caching_grant(self) -> Grant:
+        """What the sandboxes that use the `cache` may reach."""
+        return self.grant._replace(folder=self.folder)
+
+    @property
+    def cache(self) -> str:
+        """The folder of the campaign's `FeatureStore`. A new scoring rule or policy gets a new one."""
+        return str(self.folder.absolute() / f"{rule.NAME}-{self.policy.digest()[:12].hex()}")
 
 
 def _kernels_for(policy: CampaignPolicy) -> Callable[[], list[Any]]:
@@ -148,6 +177,27 @@ class Scoring:
         subject = f"the prompts of job {self.job_id}"
         return await self.workers.run(subject, partial(prompt_digests, policy), limits, self.campaign.grant)
 
+    @asynccontextmanager
+    async def checking(self) -> AsyncIterator[Callable[[StoredSubmission, bool], Awaitable[CheckedSubmission]]]:
+        """Reserve spare memory for a new sandbox, and yield a function that runs `check` in that sandbox."""
+        campaign = self.campaign
+        policy, cache = campaign.policy.canonical_bytes(), campaign.cache
+        sandbox = Sandbox(campaign.caching_grant)
+
+        async def check_next(submission: StoredSubmission, with_measures: bool) -> CheckedSubmission:
+            campaign.blocks.allow(submission.cid)
+            seconds = _MEASURING_FACTOR * self.capacity(1, submission.item_count).compute_seconds
+            call = partial(check, policy, cache, submission, with_measures=with_measures)
+            return await self.workers.run(
+                f"submission {submission.id} on arrival", call, self.workers.limits(TIME_MARGIN * seconds), sandbox
+            )
+
+        async with self.workers.spare(LIBRARY_BYTES + self.capacity(0, 0).memory_bytes):
+            try:
+                yield check_next
+            finally:
+                sandbox.close(reuse=False)  # its scorer remembers the submissions
+
     async def score(self, submissions: list[StoredSubmission], seed: int) -> CampaignScore:
         """Score submissions together. Raises CouldNotCheckError, after it has updated `unscorable`."""
         try:
@@ -195,10 +245,9 @@ class Scoring:
         limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds)
         campaign = self.campaign
         campaign.blocks.allow(*(each.cid for each in submissions if not each.fault))
-        grant = campaign.grant._replace(reach=Reach.CLUSTER) if campaign.cluster else campaign.grant
-        call = partial(score, campaign.policy, submissions, seed, campaign.cluster)
+        call = partial(score, campaign.policy, submissions, seed, campaign.cache)
         async with self.workers.paid(needs.memory_bytes):
-            return await self.workers.run(subject, call, limits, grant)
+            return await self.workers.run(subject, call, limits, campaign.caching_grant)
 
 
 def inspect(policy: CampaignPolicy, packed: bytes, max_items: int) -> PayloadContents:
@@ -235,25 +284,102 @@ def rehearse(policy: CampaignPolicy) -> float:
         reference = load_reference(ipfs, policy)
         prompts = load_prompts(ipfs, policy)
     check_reference(reference, policy.view, has_prompts=prompts is not None)
-    seconds = models.time_item(policy.view.text_bytes)
+    seconds = 0.0 if is_too_small(policy.view, reference) else models.time_item(policy.view.text_bytes)
     trial = RevealedSubmission(0, "", reference[-_TRIAL_ITEMS:])
     if prompts:  # the reference need not answer any posted prompt
         prompts = Prompts.of(prompts.view, prompts.names, trial.items)
     # A reference may begin with many equal rows.
-    _score(policy, models, distinct(policy.view, reference)[:_TRIAL_ITEMS], [trial], 0, prompts=prompts)
+    known = distinct(policy.view, reference)[:_TRIAL_ITEMS]
+    rules = {"models": models, "wants": policy.wants, "languages": policy.languages, "prompts": prompts}
+    score_campaign(known, [trial], policy.view, seed=0, **rules)
     return seconds
 
 
-def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, cluster: str) -> CampaignScore:
-    """Score submissions, which are in the order of their commits, here or on a Ray `cluster`."""
+def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, cache: str) -> CampaignScore:
+    """Score submissions, which are in the order of their commits, with the `FeatureStore` in the folder `cache`."""
+    view = policy.view
     with PipedClient() as ipfs:
-        submissions = [_load(ipfs, policy, each) for each in stored]
-        models, reference, prompts = load_models(ipfs, policy), load_reference(ipfs, policy), load_prompts(ipfs, policy)
-        return _score(policy, models, reference, submissions, seed, prompts=prompts, cluster=cluster)
+        reference = load_reference(ipfs, policy)
+        submissions = (_load(ipfs, view, each) for each in stored)
+        return score_campaign(
+            reference, submissions, view, seed=seed, **_scorer_options(ipfs, policy, reference, cache)
+        )
+
+
+def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures: bool) -> CheckedSubmission:
+    """Score a submission provisionally, after those that this process has been given before.
+
+    Args:
+        policy: The campaign's policy in its canonical form.
+        cache: The folder of the campaign's `FeatureStore`.
+        stored: The submission.
+        with_measures: Whether to measure its recordings, which takes most of the time.
+    """
+    checker = _checker_for(policy, cache)
+    submission = _load(checker.ipfs, checker.view, stored)
+    scored = checker.scorer.add(submission)
+    measures = checker.measure(submission.items, scored) if with_measures else {}
+    found = [
+        CheckedItem(reason, anomaly, measures.get(place))
+        for place, (reason, anomaly) in enumerate(zip(scored.reasons, scored.anomaly, strict=True))
+    ]
+    return CheckedSubmission(id=stored.id, fault=scored.fault, items=tuple(found))
+
+
+@dataclass(frozen=True)
+class _SandboxedChecker:
+    """What `check` keeps between its calls."""
+
+    ipfs: IpfsClient
+    policy: CampaignPolicy
+    view: RowView
+    scorer: CampaignScorer
+
+    def measure(self, found: Sequence[items.Item], scored: SubmissionScore) -> dict[int, ClipMeasures]:
+        """Return the measures of a submission's well-formed recordings, by their places."""
+        if self.view.modality != "audio":
+            return {}
+        places = [place for place, reason in enumerate(scored.reasons) if reason != rule.MALFORMED]
+        clips = [self.view.cells(found[place])[self.view.content_columns[0].name] for place in places]
+        sentences = [self.view.text(found[place]) for place in places]
+        return dict(zip(places, self._meter.measure(clips, sentences), strict=True))
+
+    @cached_property
+    def _meter(self) -> "ClipMeter":
+        from hydra_validator.scoring.sound.measures import ClipMeter  # needs the validator extra
+
+        return ClipMeter.load(_read_models(self.ipfs, self.policy, {}).get("encoder", {}), self.policy.languages)
+
+
+@cache
+def _checker_for(policy_bytes: bytes, cache_folder: str) -> _SandboxedChecker:
+    policy = CampaignPolicy.from_bytes(policy_bytes)
+    view = policy.view
+    ipfs = PipedClient()
+    reference = load_reference(ipfs, policy)
+    options = _scorer_options(ipfs, policy, reference, cache_folder)
+    scorer = fit_scorer(reference, view, seed=0, **options)
+    return _SandboxedChecker(ipfs, policy, view, scorer)
+
+
+def _scorer_options(
+    ipfs: IpfsClient, policy: CampaignPolicy, reference: Sequence[items.Item], cache_folder: str
+) -> dict[str, Any]:
+    """Return the arguments of `fit_scorer` that a policy determines."""
+    return {
+        # A scorer that cannot learn from its reference runs no model, and then need not even import torch.
+        "models": NO_MODELS if is_too_small(policy.view, reference) else load_models(ipfs, policy),
+        "wants": policy.wants,
+        "languages": policy.languages,
+        "prompts": load_prompts(ipfs, policy),
+        "cache": Path(cache_folder),
+    }
 
 
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
     """Return the reference set. Blocks while it fetches it from the sponsor or a validator. Raises StorageError."""
+    if not policy.reference:
+        return ()
     packed = ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
     reference = items.unpack(packed)
     items.check(policy.columns, reference)
@@ -274,41 +400,22 @@ def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, by
 
     Raises StorageError or UnsupportedModelError.
     """
+    return Models.load(_read_models(ipfs, policy, known), policy.view.modality)
+
+
+def _read_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes]) -> dict[str, dict[str, bytes]]:
     files: dict[str, dict[str, bytes]] = {
         role: {name: known.get(cid) or ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
         for role, model in policy.models.items()
     }
     require_trusted(files)
-    return Models.load(files, policy.view.modality)
+    return files
 
 
-def _load(ipfs: IpfsClient, policy: CampaignPolicy, stored: StoredSubmission) -> RevealedSubmission:
+def _load(ipfs: IpfsClient, view: RowView, stored: StoredSubmission) -> RevealedSubmission:
     if stored.fault:
         return RevealedSubmission(stored.id, stored.contributor, (), stored.fault, stored.standing)
-    packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(policy.view, stored.item_count))
+    packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(view, stored.item_count))
     # Scoring validates items individually, so one invalid item does not void the submission.
     found = items.unpack(packed, max_items=stored.item_count)
     return RevealedSubmission(stored.id, stored.contributor, found, standing=stored.standing)
-
-
-def _score(
-    policy: CampaignPolicy,
-    models: Models,
-    reference: Sequence[items.Item],
-    submissions: Sequence[RevealedSubmission],
-    seed: int,
-    *,
-    prompts: Prompts | None,
-    cluster: str = "",
-) -> CampaignScore:
-    with using(cluster):
-        return score_campaign(
-            reference,
-            submissions,
-            policy.view,
-            seed=seed,
-            models=models,
-            wants=policy.wants,
-            languages=policy.languages,
-            prompts=prompts,
-        )

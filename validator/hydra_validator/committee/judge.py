@@ -87,7 +87,6 @@ class Services:
 
     Attributes:
         device: Where audits run.
-        cluster: A Ray address, or an empty string.
         is_retiring: Tells whether the operator is leaving the network, so that new jobs must be declined.
     """
 
@@ -95,7 +94,6 @@ class Services:
     host: Host
     report: Listener
     device: str = "cpu"
-    cluster: str = ""
     is_retiring: Callable[[], bool] = lambda: False
     workers: Workers = field(default_factory=Workers)
     custody: Custody = field(default_factory=Custody)
@@ -103,8 +101,8 @@ class Services:
     collecting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @classmethod
-    def create(cls, host: Host, client: ChainClient, report: Listener, device: str = "cpu", cluster: str = "") -> Self:
-        services = cls(Watch(client, report), host, report, device, cluster)
+    def create(cls, host: Host, client: ChainClient, report: Listener, device: str = "cpu") -> Self:
+        services = cls(Watch(client, report), host, report, device)
         services.custody.serve(host)
         return services
 

@@ -92,14 +92,22 @@ def reserve(services: Services, job_id: int, size: int) -> None:
 def release(services: Services, job_id: int) -> None:
     """Delete the reservation and the inputs of a job that this validator has declined. Blocking."""
     filesystem.remove(_reservations(services) / str(job_id))
+    filesystem.remove(job_folder(services, job_id))
     tags.discard(services.host.store, lambda name: name.startswith(f"{input_tag(job_id)}/"))
 
 
+def job_folder(services: Services, job_id: int) -> Path:
+    """Return the folder for what a validator derives from a job. The folder is deleted when the job's data expires."""
+    return _deployment_folder(services, "derived") / str(job_id)
+
+
 def _reservations(services: Services) -> Path:
+    return filesystem.private_directory(_deployment_folder(services, "reserved"))
+
+
+def _deployment_folder(services: Services, name: str) -> Path:
     client = services.watch.client
-    return filesystem.private_directory(
-        services.host.directory / "reserved" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
-    )
+    return services.host.directory / name / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
 
 
 async def fetch_results(services: Services) -> None:
@@ -186,6 +194,8 @@ def _delete(services: Services, expired: Collection[int]) -> None:
         return bool(found and int(found[1]) in expired and tag not in kept)
 
     tags.discard(store, is_unneeded)  # first, since the rest needs room on the disk
+    for job_id in expired:
+        filesystem.remove(job_folder(services, job_id))
     named = (tags.read(store, pin) for pin in store.pins())
     if documents := [file for name, file in named if name in kept]:
         keep_for_good(store, documents)

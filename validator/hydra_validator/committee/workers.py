@@ -54,12 +54,12 @@ class Workers:
     """Decides when a computation may start, and runs it in a sandbox.
 
     A *trial* is work for a job that pays this validator nothing yet. Trials take turns, and take no memory while paid
-    work is waiting for it.
+    work is waiting for it. *Spare* work can be put off, and gives its memory back when any other work waits for it.
     """
 
     def __init__(self) -> None:
         self.memory = int(MEMORY_SHARE * psutil.virtual_memory().total)
-        self._reserved = self._paid_waiting = 0
+        self._reserved = self._paid_waiting = self._trials_waiting = 0
         self._released = asyncio.Event()
         self._trials = TimeSliceQueue(TURN_SECONDS)
         self._failures: LRUCache[str, _Failure] = LRUCache(_REMEMBERED_FAILURES)
@@ -127,13 +127,30 @@ class Workers:
             return self._fits(memory) and not (memory and self._paid_waiting)
 
         while True:
-            await self._until(may_start)  # outside the queue, or it would hold up smaller trials
+            self._trials_waiting += 1
+            try:
+                await self._until(may_start)  # outside the queue, or it would hold up smaller trials
+            finally:
+                self._trials_waiting -= 1
+                self._released.set()
             async with self._trials.take():
                 # Paid work may have taken the memory, or begun to wait for it, while this trial was in the queue.
                 if may_start():
                     async with self._reserving(memory):
                         yield
                     return
+
+    @property
+    def is_memory_wanted(self) -> bool:
+        """Whether paid work or a trial is waiting for memory, so that `spare` work must end."""
+        return bool(self._paid_waiting or self._trials_waiting)
+
+    @contextlib.asynccontextmanager
+    async def spare(self, memory: int) -> AsyncIterator[None]:
+        """Like `paid`, but also wait until no other work wants memory. The caller must watch `is_memory_wanted`."""
+        await self._until(lambda: self._fits(memory) and not self.is_memory_wanted)
+        async with self._reserving(memory):
+            yield
 
     @contextlib.asynccontextmanager
     async def _reserving(self, memory: int) -> AsyncIterator[None]:

@@ -92,7 +92,7 @@ def blank_photos(reference: Rows, rows: Rows) -> Mask:
 def blank_clips(reference: Rows, rows: Rows) -> Mask:
     """Reject recordings of only noise, hum or silence, unless the reference consists of such steady sounds too."""
     usual, articulation = reference.texture[:, 0], rows.texture[:, 0]
-    if percentile(usual, 50) < _DULL:
+    if len(usual) and percentile(usual, 50) < _DULL:
         return np.zeros(len(rows), np.bool_)
     is_dull = articulation < _DULL
     junk = select_junk(-articulation, is_dull, rate(usual < _DULL) + _DULL_SPEECH, _DULL_NOISE)

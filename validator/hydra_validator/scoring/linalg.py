@@ -10,7 +10,9 @@ import numba
 import numpy as np
 
 from hydra_node.compute.exact.fused.compiling import turn_to_compile
-from hydra_validator.scoring.rows import Values
+from hydra_validator.scoring.rows import Features, Integers, Values
+
+_INT32_TERMS = 2**15  # so many squared differences of int8 values add up to less than 2^31
 
 
 def multiply(left: Values, right: Values) -> Values:
@@ -22,7 +24,8 @@ def compile_kernels() -> list[Any]:
     """Compile the kernels for a sandbox, which cannot cache them itself, and return them."""
     with turn_to_compile(invert):
         invert(multiply(np.eye(2), np.eye(2)))
-    return [invert, _multiply]
+        squared_distances(np.eye(2, dtype=np.int8), np.eye(2, dtype=np.int8))
+    return [invert, _multiply, squared_distances]
 
 
 def sum_rows(matrix: Values) -> Values:
@@ -46,6 +49,26 @@ def invert(matrix: Values) -> Values:
         for column in range(len(work)):
             work[pivot, column] = scaled[column]
     return work
+
+
+@numba.njit(cache=True, nogil=True)
+def squared_distances(queries: Features, pool: Features) -> Integers:
+    """Return the squared distances (n, m) between contiguous rows (n, d) and (m, d).
+
+    BLAS would need the pool in floating point. For a few queries, converting it takes longer than all of this.
+    """
+    distances = np.zeros((len(queries), len(pool)), np.int64)
+    for start in range(0, pool.shape[1], _INT32_TERMS):
+        for row in range(len(pool)):
+            known = pool[row, start : start + _INT32_TERMS]
+            for query in range(len(queries)):
+                new = queries[query, start : start + _INT32_TERMS]
+                total = np.int32(0)  # four times as fast as 64 bits
+                for column in range(len(known)):
+                    difference = np.int16(np.int16(new[column]) - np.int16(known[column]))
+                    total = np.int32(total + np.int32(difference) * np.int32(difference))
+                distances[query, row] += total
+    return distances
 
 
 @numba.njit(cache=True, nogil=True)

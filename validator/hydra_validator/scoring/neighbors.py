@@ -6,16 +6,15 @@ scikit-learn computes in float64, which holds every partial sum exactly, so the 
 import math
 
 import numpy as np
-from sklearn.metrics import euclidean_distances
 from sklearn.neighbors import NearestNeighbors
 
+from hydra_validator.scoring import linalg
 from hydra_validator.scoring.evidence import percentile
 from hydra_validator.scoring.rows import Features, Integers
 
 FAR = 1 << 40
 """A squared distance that exceeds every real one between rows."""
 _SAMPLE = 256  # rows
-_AT_ONCE = 1 << 22  # features of a pool that are converted to float64
 
 
 def nearest(queries: Features, pool: Features, count: int, *, leave_one_out: bool = False) -> Integers:
@@ -34,12 +33,7 @@ def nearest(queries: Features, pool: Features, count: int, *, leave_one_out: boo
 
 def squared_distances(queries: Features, pool: Features) -> Integers:
     """Return the squared distances (n, m) from every query to every row of `pool`."""
-    distances = np.empty((len(queries), len(pool)), np.int64)
-    step = max(1, _AT_ONCE // pool.shape[1])
-    for start in range(0, len(pool), step):
-        part = pool[start : start + step].astype(np.float64)
-        distances[:, start : start + step] = euclidean_distances(queries.astype(np.float64), part, squared=True)
-    return distances
+    return np.asarray(linalg.squared_distances(np.ascontiguousarray(queries), np.ascontiguousarray(pool)))
 
 
 def smallest(values: Integers, count: int) -> Integers:

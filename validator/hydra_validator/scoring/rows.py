@@ -29,7 +29,8 @@ class Rows:
         features: What an item means (n, d). If it has a reply, the second half is that of the reply.
         appearance: What it looks like (n, f): a text's spelling, a photo's thumbnail, or else the features.
         content: An (n,) object array of what a copy shares with its source: an `alignment.Photo`, a
-            `fingerprints.Fingerprint`, or the hashes of a text's words or a row's cells.
+            `fingerprints.Fingerprint`, or the hashes of a text's words or a row's cells. A `FeatureStore` replaces the
+            first two by a `StoredDetail`.
         texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, a row's categories and
             numbers, a recording's articulation, or what `TextEncoder` finds when it reads a text forward and backward.
         signature: The vectors (n, s) by which the sources of copies are searched. If s is 0, `appearance` is used.
@@ -69,6 +70,11 @@ class Rows:
     def take(self, which: Mask | Integers | slice) -> Rows:
         """Return the selected rows."""
         return Rows(*(getattr(self, field.name)[which] for field in fields(self)))
+
+    def put(self, start: int, rows: Rows) -> None:
+        """Overwrite the rows from the place `start` on."""
+        for field in fields(self):
+            getattr(self, field.name)[start : start + len(rows)] = getattr(rows, field.name)
 
     @classmethod
     def join(cls, parts: Sequence[Rows]) -> Rows:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import hashlib
 import itertools
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -22,11 +23,11 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.answers import AnsweredPrompts, Authorship
-from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import MALFORMED
 
 if TYPE_CHECKING:
+    from hydra_validator.scoring.feature_store import FeatureStore
     from hydra_validator.scoring.scorer import Scorer
     from hydra_validator.scoring.unread import UnreadScorer
 
@@ -54,7 +55,8 @@ class RevealedSubmission:
 class SubmissionScore:
     """Per item, in the submission's order: bucket (0 when rejected) and reason ("" when accepted).
 
-    `anomaly` and `novelty` cover the well-formed items. `matrix` is the SHA-256 of their features.
+    `anomaly` is 0 for an item that is not scored. `novelty` covers only the scored items, and `matrix` is the SHA-256
+    of their features.
     `extra` is what items of wanted groups earn beyond their buckets, in the same unit.
     `unchecked` holds the places of the accepted items that the scorer could not judge.
     """
@@ -99,8 +101,27 @@ def seed_of(round_seed: bytes, job_id: int) -> int:
 
 
 def score_campaign(
+    reference: Sequence[Item], submissions: Iterable[RevealedSubmission], view: RowView, **options: Any
+) -> CampaignScore:
+    """Score a campaign. Bad submissions get reasons, not exceptions.
+
+    Args:
+        reference: The sponsor's reference set.
+        submissions: The revealed submissions, in the order of their commits on chain. Only one is held at a time.
+        view: The scorer's view of the items.
+        **options: The keyword arguments of `fit_scorer`, of which `seed` is required.
+
+    Raises:
+        InvalidReferenceError: The reference is too small, too large or malformed.
+    """
+    scorer = fit_scorer(reference, view, **options)
+    scores = tuple(map(scorer.add, submissions))
+    has_items = any(not entry.fault for entry in scores)
+    return CampaignScore(scores, scorer.tally.groups(reference) if has_items else ())
+
+
+def fit_scorer(
     reference: Sequence[Item],
-    submissions: Sequence[RevealedSubmission],
     view: RowView,
     *,
     seed: int,
@@ -108,69 +129,75 @@ def score_campaign(
     wants: Sequence[WantedGroup] = (),
     languages: Sequence[str] = (),
     prompts: Prompts | None = None,
-) -> CampaignScore:
-    """Score a campaign. Bad submissions get reasons, not exceptions.
+    cache: Path | None = None,
+) -> CampaignScorer:
+    """Learn from a campaign's reference, and return the scorer of its submissions.
 
     Args:
         reference: The sponsor's reference set.
-        submissions: The revealed submissions, in the order of their commits on chain.
         view: The scorer's view of the items.
         seed: Random seed from 0 to 2^31 - 1, which contributors do not know when they commit.
         models: The pretrained models that the policy pins.
         wants: The groups that the sponsor asks for.
         languages: The ISO 639 codes of the languages that it accepts besides those of the reference.
         prompts: The prompts that it has posted, if any.
+        cache: The folder of the campaign's `FeatureStore`. Without one, all features stay in memory.
 
     Raises:
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
     # These take seconds to import, and a validator needs them only in its sandboxes.
     from hydra_validator.scoring.encoders import fit_encoder
+    from hydra_validator.scoring.feature_store import FeatureStore
     from hydra_validator.scoring.scorer import Scorer
     from hydra_validator.scoring.unread import UnreadScorer
 
     check_reference(reference, view, has_prompts=prompts is not None)
-    submitted = [item for entry in submissions if not entry.fault for item in entry.items]
-    if not submitted:
-        return CampaignScore(tuple(_unscored(entry) for entry in submissions))
-
-    # Learn from the reference.
     known = in_random_order(view, reference)
     authorship = Authorship.of(prompts)
+    store = FeatureStore(cache)
     scorer: Scorer | UnreadScorer
     if is_too_small(view, known):
-        scorer = UnreadScorer.fit(view, authorship, known)
-        encode = scorer.encode
+        scorer = UnreadScorer.fit(view, authorship, known, store)
     else:
         encoder = fit_encoder(view, models, known, seed)
-        scorer = Scorer.fit(reference, encoder, Abstention.of(view, reference, languages), authorship, seed)
-        encode = encoder.encode
+        abstention = Abstention.of(view, reference, languages)
+        scorer = Scorer.fit(reference, encoder, abstention, authorship, seed=seed, store=store)
+    return CampaignScorer(view, scorer, store, Tally(view, wants), AnsweredPrompts(prompts) if prompts else None)
 
-    # Screen and encode the items of all submissions together, so that many small ones keep every core busy too.
-    faults = {item: "" if view.is_well_formed(item) else MALFORMED for item in submitted}
-    sound = [item for item in faults if not faults[item]]
-    rows = Rows.join(map_pieces(encode, sound)) if sound else encode(known[:1]).take(slice(0))
-    row_of = {item: place for place, item in enumerate(sound)}
 
-    # Judge the submissions in order, since a copy belongs to the first, and apply the sponsor's policy.
-    tally = Tally(view, wants)
-    answered = AnsweredPrompts(prompts) if prompts else None
-    scores = []
-    for entry in submissions:
+@dataclass(frozen=True, slots=True)
+class CampaignScorer:
+    """Scores one submission after another, and remembers a small part of each accepted item. See `fit_scorer`."""
+
+    view: RowView
+    items: Scorer | UnreadScorer
+    store: FeatureStore
+    tally: Tally
+    answered: AnsweredPrompts | None
+
+    def add(self, entry: RevealedSubmission) -> SubmissionScore:
+        """Score the next submission, and apply the sponsor's policy. The order matters: a copy belongs to the first."""
         if entry.fault or not entry.items:
-            scores.append(_unscored(entry))
-            continue
-        own_faults = [faults[item] for item in entry.items]
-        if answered:
-            own_faults = answered.find_faults(entry.contributor, entry.items, own_faults)
-        places = [row_of[item] for item, fault in zip(entry.items, own_faults, strict=True) if not fault]
-        score = _score_submission(scorer, entry, own_faults, rows.take(np.array(places, np.int64)))
-        if answered:
-            answered.add(entry.contributor, itertools.compress(entry.items, score.accepted))
+            return _unscored(entry)
+        is_well_formed = np.array([self.view.is_well_formed(item) for item in entry.items])
+        faults = ["" if each else MALFORMED for each in is_well_formed]
+        if self.answered:
+            faults = self.answered.find_faults(entry.contributor, entry.items, faults)
+        if all(faults):
+            zeros = (0,) * len(faults)
+            rejected = replace(_unscored(entry), buckets=zeros, reasons=tuple(faults), anomaly=zeros, fault="")
+            return self.tally.add(rejected, entry.items)
+
+        # What is encoded does not depend on earlier submissions, so the store has it whatever their order was.
+        rows = self.store.rows(list(itertools.compress(entry.items, is_well_formed)), self.items.encode)
+        is_sound = np.array(faults) == ""
+        score = _score_submission(self.items, entry, faults, rows.take(is_sound[is_well_formed]))
+        if self.answered:
+            self.answered.add(entry.contributor, itertools.compress(entry.items, score.accepted))
             if entry.standing is Standing.STRANGER:  # it may have taken its answers from earlier submissions
                 score = replace(score, unchecked=tuple(np.flatnonzero(score.accepted).tolist()))
-        scores.append(tally.add(score, entry.items))
-    return CampaignScore(tuple(scores), tally.groups(reference))
+        return self.tally.add(score, entry.items)
 
 
 def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool = False) -> None:
@@ -180,7 +207,7 @@ def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool =
         if not view.is_well_formed(item):
             raise InvalidReferenceError(f"item {place} of the reference set is malformed or blank", remedy=remedy)
     count = len(distinct(view, items))
-    least = 1 if has_prompts else MIN_REFERENCE
+    least = 0 if has_prompts else MIN_REFERENCE
     if count < least or len(items) > MAX_REFERENCE:
         raise InvalidReferenceError(
             f"the reference set has {len(items)} items, {count} of them distinct",
@@ -195,19 +222,18 @@ def _score_submission(
     """Score the items without `faults`, which `rows` encodes, and put their verdicts in the submission's order."""
     reasons = np.array(faults, dtype=object)
     buckets = np.zeros(len(faults), dtype=np.int64)
-    if not rows:
-        return replace(_unscored(entry), buckets=tuple(buckets.tolist()), reasons=tuple(faults), fault="")
+    anomaly = np.zeros(len(faults), dtype=np.int64)
     sound = reasons == ""
     is_invited = entry.standing is not Standing.STRANGER
     verdicts = scorer.score(list(itertools.compress(entry.items, sound)), rows, is_invited=is_invited)
-    buckets[sound], reasons[sound] = verdicts.buckets, verdicts.reasons
+    buckets[sound], reasons[sound], anomaly[sound] = verdicts.buckets, verdicts.reasons, verdicts.anomaly
     return SubmissionScore(
         entry.submission_id,
         entry.contributor,
         tuple(buckets.tolist()),
         tuple(reasons),
         fault="",
-        anomaly=tuple(verdicts.anomaly.tolist()),
+        anomaly=tuple(anomaly.tolist()),
         novelty=tuple(verdicts.novelty.tolist()),
         matrix=hashlib.sha256(rows.features.tobytes()).digest(),
         standing=entry.standing,

@@ -27,9 +27,9 @@ from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
+from hydra_validator.scoring.feature_store import FeatureStore
 from hydra_validator.scoring.labels import LabelChecker, LabelRange, LabelVerdict, TranscriptChecker
 from hydra_validator.scoring.need import Need
-from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
 from hydra_validator.scoring.thin_labels import find_indistinct
 
@@ -55,6 +55,7 @@ class Scorer:
     """Scores submissions in commit order, since a copy belongs to the first."""
 
     view: RowView
+    encoder: Encoder
     authorship: Authorship
     seed: int
     abstention: Abstention
@@ -77,11 +78,13 @@ class Scorer:
         encoder: Encoder,
         abstention: Abstention,
         authorship: Authorship,
+        *,
         seed: int,
+        store: FeatureStore,
     ) -> Self:
         """Fit on a reference set, with its repeats. The `seed` is unknown to contributors."""
         items = in_random_order(encoder.view, whole_reference)
-        reference = Rows.join(map_pieces(encoder.encode, items))
+        reference = store.rows(items, encoder.encode)
         topic: TopicBoundary | TableTopic
         if isinstance(encoder, TableEncoder):
             numbers = len(encoder.center)
@@ -94,15 +97,20 @@ class Scorer:
         unreadable = encoder.models.unreadable(abstention.languages) if isinstance(encoder, TextEncoder) else []
         classes = 1 + len(encoder.classes) if isinstance(encoder, SpeechEncoder) else encoder.view.classes
         covered_classes = classes - len(abstention.thin_classes)
+        if isinstance(encoder, SpeechEncoder):
+            duplicates = DuplicateIndex.of_recordings(reference, store)
+        else:
+            duplicates = DuplicateIndex.fit(reference, numbers, store)
         return cls(
             view=encoder.view,
+            encoder=encoder,
             authorship=authorship,
             seed=seed,
             abstention=abstention,
             unreadable_languages=unreadable,
-            sample=_in_context(encoder.view, reference.take(slice(_SAMPLE)), items[:_SAMPLE], abstention),
-            seen=set(map(encoder.view.content, items)),
-            duplicates=DuplicateIndex.fit(reference, numbers),
+            sample=_in_context(encoder, reference.take(slice(_SAMPLE)), items[:_SAMPLE], abstention),
+            seen=set(map(encoder.view.content_digest, items)),
+            duplicates=duplicates,
             repeats=_fit_repeats(whole_reference, items, reference, encoder),
             detector=AnomalyDetector.fit(reference.features, seed),
             topic=topic,
@@ -112,9 +120,13 @@ class Scorer:
             need=Need.fit(reference, classes),
         )
 
+    def encode(self, items: Sequence[Item]) -> Rows:
+        """Return the rows of well-formed items, for `score`."""
+        return self.encoder.encode(items)
+
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
         """Score the well-formed `items` of the next submission, given as `rows`. There must be at least one."""
-        rows = _in_context(self.view, rows, items, self.abstention)
+        rows = _in_context(self.encoder, rows, items, self.abstention)
         foreign = np.isin(rows.language, self.abstention.languages[1:])
         unreadable = np.isin(rows.language, self.unreadable_languages)
         unchecked = rows.thin | foreign
@@ -163,7 +175,7 @@ class Scorer:
         self.duplicates.add(rows.take(is_new))
         if self.repeats:
             self.repeats.add(rows.take(accepted))
-        self.seen.update(self.view.content(items[place]) for place in np.flatnonzero(accepted).tolist())
+        self.seen.update(self.view.content_digest(items[place]) for place in np.flatnonzero(accepted).tolist())
 
         # Needed?
         need = self.need.measure(rows) if is_invited else np.zeros(len(rows))
@@ -190,7 +202,7 @@ class Scorer:
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
         """Return which items occurred before, byte for byte."""
         repeated, earlier = [], set()
-        for content in map(self.view.content, items):
+        for content in map(self.view.content_digest, items):
             repeated.append(content in self.seen or content in earlier)
             earlier.add(content)
         return np.array(repeated)
@@ -254,12 +266,14 @@ def _fit_repeats(reference: Sequence[Item], items: Sequence[Item], rows: Rows, e
     return Repeats.fit([(key_of[view.content(item)], view.label(item)) for item in reference], match_chance)
 
 
-def _in_context(view: RowView, rows: Rows, items: Sequence[Item], abstention: Abstention) -> Rows:
-    """Add what an encoder cannot know, since it depends on the campaign and on the rest of the submission."""
+def _in_context(encoder: Encoder, rows: Rows, items: Sequence[Item], abstention: Abstention) -> Rows:
+    """Add what cannot be cached with a row, since it depends on the seed or on the rest of the submission."""
+    if isinstance(encoder, TextEncoder):
+        rows = encoder.add_fluency(rows, items)
     rows = replace(rows, thin=np.isin(rows.labels, abstention.thin_classes))
     if not abstention.languages:
         return rows
-    return replace(rows, language=identify([view.text(item) for item in items], abstention.languages))
+    return replace(rows, language=identify([encoder.view.text(item) for item in items], abstention.languages))
 
 
 def _fit_labels(encoder: Encoder, reference: Rows) -> LabelChecker:

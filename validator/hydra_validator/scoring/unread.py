@@ -18,6 +18,7 @@ from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.copies.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders.speech import SpeechEncoder
+from hydra_validator.scoring.feature_store import FeatureStore
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.scorer import Reasons, ScoredItems
 
@@ -27,7 +28,7 @@ class UnreadScorer:
     """Takes the place of both the encoder and the `Scorer`.
 
     Attributes:
-        seen: The contents of the reference and of the accepted items.
+        seen: The digests of the contents of the reference and of the accepted items.
         recordings: The same items, if contributors record them.
     """
 
@@ -37,12 +38,12 @@ class UnreadScorer:
     recordings: DuplicateIndex | None
 
     @classmethod
-    def fit(cls, view: RowView, authorship: Authorship, reference: Sequence[Item]) -> Self:
-        """Remember a reference of at least one item."""
+    def fit(cls, view: RowView, authorship: Authorship, reference: Sequence[Item], store: FeatureStore) -> Self:
+        """Remember a reference, which may be empty."""
         recordings = None
         if view.modality == "audio" and authorship is Authorship.CONTRIBUTOR:
-            recordings = DuplicateIndex.fit(SpeechEncoder(view, Models(), {}).encode(reference), numbers=0)
-        return cls(view, authorship, set(map(view.content, reference)), recordings)
+            recordings = DuplicateIndex.of_recordings(SpeechEncoder(view, Models(), {}).encode(reference), store)
+        return cls(view, authorship, set(map(view.content_digest, reference)), recordings)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Return rows without features, unless they are recordings."""
@@ -54,7 +55,7 @@ class UnreadScorer:
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
         """Score the well-formed `items` of the next submission."""
         is_own_content = self.authorship is Authorship.CONTRIBUTOR  # otherwise, equal answers are no copies
-        contents = map(self.view.content, items) if is_own_content else items
+        contents = map(self.view.content_digest, items) if is_own_content else items
         first_places: dict[bytes, int] = {}
         for place, content in enumerate(contents):
             if not (is_own_content and content in self.seen):
@@ -82,6 +83,5 @@ class UnreadScorer:
         if self.recordings and rows:
             copies, _ = self.recordings.find(rows)
             reasons[copies] = rule.NEAR_DUPLICATE
-            reference = self.recordings.known.take(slice(self.recordings.reference_size))
-            reasons[coherence.blank_clips(reference, rows)] = rule.INCOHERENT
+            reasons[coherence.blank_clips(self.recordings.reference, rows)] = rule.INCOHERENT
         return reasons

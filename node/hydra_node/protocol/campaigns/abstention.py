@@ -11,7 +11,6 @@ Of speech, only transcripts that recur in the reference are checked, as classes.
 but only in the languages and accents that it knows, so it would refuse the very speech that a sponsor lacks.
 """
 
-import hashlib
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -80,7 +79,7 @@ def is_too_small(view: RowView, reference: Sequence[Item]) -> bool:
 
 def in_random_order(view: RowView, reference: Sequence[Item]) -> list[Item]:
     """Return the distinct items sorted by hash. Any part is then a fair sample, whatever the sponsor's order."""
-    return sorted(distinct(view, reference), key=lambda item: hashlib.sha256(view.content(item)).digest())
+    return sorted(distinct(view, reference), key=view.content_digest)
 
 
 def transcript_of(view: RowView, item: Item) -> str:

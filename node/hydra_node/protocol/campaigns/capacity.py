@@ -1,4 +1,8 @@
-"""The resources that a full campaign needs. Sponsors derive their defaults from the model that validators enforce."""
+"""The resources that a full campaign needs. Sponsors derive their defaults from the model that validators enforce.
+
+A committee member checks each submission on arrival, and has little left to do when the campaign closes. The window
+still allows for all of the work, because a juror, or a member that has been offline, starts from nothing.
+"""
 
 import math
 from bisect import bisect_left
@@ -9,15 +13,14 @@ from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
-from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, SPEECH_FRAMES
-from hydra_node.protocol.campaigns.scores import MIN_SUBMISSIONS
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_REFERENCE, SPEECH_FRAMES
+from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS, MIN_SUBMISSIONS
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.terms import InvalidTermsError
 
 FETCHES_PER_SECOND = 10
 LINK_BYTES_PER_SECOND = 2_500_000
 DEFAULT_MAX_ITEMS = 2000
-DEFAULT_MAX_SUBMISSIONS = 1024
 DEFAULT_MEMORY_BYTES = 4 * 2**30
 MAX_TOTAL_ITEMS = 2**20  # as in SubmissionRegistry
 PREFERRED_WINDOW = 1200
@@ -30,7 +33,9 @@ _LABEL_ITEMS, _SECONDS_PER_PRODUCT = 2048, 5e-10  # the label check inverts a ma
 _MOST_ENCODER_BYTES = 130_000_000
 """The rest of the multilingual encoder is vocabulary, which takes no time. Validators time a model before accepting."""
 _IMAGE_TOKENS = 65
-_PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
+_PHOTO_SECONDS = 0.03  # to align one photo with earlier ones
+_INDEX_BYTES, _INDEX_COPIES = 1000, 5  # for each row: its digests and scores, and its vectors while the index grows
+_PAYLOAD_COPIES = 4  # of the one submission that is being scored
 _CLIP_SECONDS, _SECONDS_PER_CLIP_BYTE = 0.12, 2e-7  # to align one recording with earlier ones, and for its spectrogram
 _SPEECH_ENCODER_SHARE = 1 / 3  # of Whisper's weights; its decoder does not run
 _SUBMISSION_SECONDS = 0.15  # each is compared with a sample of the reference
@@ -72,18 +77,17 @@ class Capacity:
 
     @property
     def memory_bytes(self) -> int:
-        """The items, their features in several copies, the fitted signals, and the models with quantized copies."""
-        per_row = 2 * self.view.item_bytes + 12 * self._width + 5000
-        if self.view.is_picture:
-            per_row += _PHOTO_BYTES
-        if self.view.modality == "audio":
-            per_row += self.view.item_bytes  # the detail of its spectrogram
-        models = _MODEL_COPIES * sum(self.model_bytes.values())
-        return self.rows * per_row + 40 * self.reference_items * self._width + models
+        """The reference and what is fitted on it, one submission, the index of copies, and the models."""
+        reference = self.reference_items * (2 * self.view.item_bytes + 40 * self._width)
+        submission = _PAYLOAD_COPIES * payload_limit(self.view, self.max_items)
+        index = self.rows * (_INDEX_BYTES + _INDEX_COPIES * self._width)
+        return reference + submission + index + _MODEL_COPIES * sum(self.model_bytes.values())
 
     @property
     def model_seconds(self) -> float:
         """The time that the pretrained models may need for one item, on one core."""
+        if not self._learns:
+            return 0.0
         if self.view.modality == "audio":
             encoder_bytes = _SPEECH_ENCODER_SHARE * sum(self.model_bytes.values())
             return _SECONDS_PER_BYTE_AND_TOKEN * encoder_bytes * SPEECH_FRAMES / 2
@@ -114,7 +118,12 @@ class Capacity:
         per_pair = 3e-8 + 1e-10 * self._width
         scoring = self.rows * (per_item + per_pair * self.rows)
         loading = _LOADING_SECONDS if self.model_bytes else 0
-        return loading + scoring + self.max_submissions * _SUBMISSION_SECONDS
+        return loading + scoring + self.max_submissions * (_SUBMISSION_SECONDS if self._learns else 0)
+
+    @property
+    def _learns(self) -> bool:
+        """Whether the reference may be large enough for the scorer to run its models and signals."""
+        return self.reference_items >= MIN_REFERENCE
 
     @property
     def _width(self) -> int:
@@ -166,7 +175,7 @@ def plan_capacity(empty: Capacity, wanted: int, window: int | None, ceilings: Ce
     if empty.max_submissions:
         return _plan_room(empty, wanted, window, ceilings)
     # Fees rise steeply in the second half of the submissions, so honest contributors should need only the first.
-    submissions = min(LEAST_ROOM * wanted, DEFAULT_MAX_SUBMISSIONS)
+    submissions = min(LEAST_ROOM * wanted, MAX_SUBMISSIONS)
     while submissions > MIN_SUBMISSIONS:
         capacity = _plan_room(replace(empty, max_submissions=submissions), wanted, window, ceilings)
         try:

@@ -17,13 +17,11 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.access import may_read_rows
 from hydra_node.protocol.campaigns.quality import ClipMeasures
 from hydra_node.protocol.campaigns.scores import MAX_ITEMS
 from hydra_node.system.schema import Document
@@ -63,21 +61,21 @@ class _Request(Document, frozen=True, kw_only=True):
 
 
 def serve_checks(
-    host: Host, client: ChainClient, read: Callable[[int, Sequence[int]], list[CheckedSubmission]]
+    host: Host, read: Callable[[int, Sequence[int]], list[CheckedSubmission]], may_read: Callable[[int, PeerId], bool]
 ) -> None:
-    """Answer `fetch_checks` as a validator. On a hosted network, only those who may read the rows get an answer.
+    """Answer `fetch_checks` as a validator.
 
     Args:
         host: The validator's node.
-        client: The validator's connection to the chain.
         read: Returns the stored checks, given a campaign and IDs of submissions. It is called in a thread, and may
             return only the first few checks if they are large.
+        may_read: Returns whether the rows of a campaign may reach a peer. Other peers get an empty answer.
     """
     serving = HandlerThreads("checks", host.node.subnet, threads=1)
 
     def answer(peer: PeerId, request: _Request) -> bytes:
         found = read(request.campaign, request.submissions)
-        is_entitled = bool(found) and may_read_rows(host, client, request.campaign, peer)
+        is_entitled = bool(found) and may_read(request.campaign, peer)
         return msgspec.msgpack.encode(found if is_entitled else [])
 
     async def respond(peer: PeerId, message: Message) -> Message:

@@ -4,6 +4,7 @@ A row holds all that a job trains on. Scoring needs less, in a uniform shape: on
 fixed size, or the cells of a table. The view follows from the policy's columns alone, and never changes the dataset.
 """
 
+import hashlib
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -164,6 +165,10 @@ class RowView:
         encoded = items.split(self.columns, item)
         parts = [encoded[column.name] for column in self.content_columns]
         return items.join(parts) if len(parts) > 1 else parts[0] or b""
+
+    def content_digest(self, item: Item) -> bytes:
+        """Return the SHA-256 of an item's `content`, by which exact copies are found without holding every item."""
+        return hashlib.sha256(self.content(item)).digest()
 
     def text(self, item: Item) -> str:
         """Return an item's texts and messages as lines.

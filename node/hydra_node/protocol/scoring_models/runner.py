@@ -28,10 +28,6 @@ class Runner:
         self._traces: dict[tuple[Shape, ...], tracing.Traced] = {}
         self._executor: execution.Executor | None = None
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Leave the graphs and quantized weights behind when a model is sent to the validator's own cluster."""
-        return Runner, (self._module,)
-
     def run(self, forward: Forward, batch: Mapping[str, Array]) -> Array:
         """Return `forward(module, batch)` for float32 or int32 arrays. Every call must pass the same `forward`.
 

@@ -51,8 +51,6 @@ class Reach(StrEnum):
     CPU = auto()
     OPENCL = auto()
     """The sandbox may also use the GPU's device files, and start processes, which are confined like itself."""
-    CLUSTER = auto()
-    """The sandbox is not confined: whoever can reach a Ray cluster can run any program on it."""
 
     @classmethod
     def of(cls, device: str) -> "Reach":
@@ -85,8 +83,6 @@ NOTHING = Grant()
 def shortfall(reach: Reach = Reach.CPU) -> str:
     """Return a warning that says what a sandbox is not kept from on this system, or "" if it is fully confined."""
     exploit = "a job that exploits a flaw in a library could"
-    if reach is Reach.CLUSTER:
-        return f"scoring on a Ray cluster is not confined, so {exploit} read your wallet; to confine it, omit --ray"
     if not _is_linux():
         return f"jobs are confined only on Linux, so {exploit} read your files and your wallet; keep little in it"
     if not landlock.version():
@@ -107,11 +103,9 @@ def shortfall(reach: Reach = Reach.CPU) -> str:
     return ""
 
 
-def inherited_environment(reach: Reach) -> dict[str, str]:
+def inherited_environment() -> dict[str, str]:
     """Return the environment variables of this process that a child gets."""
     names = [name for name in os.environ if _INHERITED.fullmatch(name) and not _WITHHELD.search(name)]
-    if reach is Reach.CLUSTER:
-        names += [name for name in os.environ if name.startswith("RAY_")]
     environment = {name: os.environ[name] for name in names}
     environment["PYTHONPATH"] = os.pathsep.join(map(str, _import_path()))  # the child must run the same code
     return environment
@@ -125,10 +119,10 @@ def launch(grant: Grant, scratch: Path, modules: Sequence[str]) -> tuple[list[st
         scratch: The child's folder for temporary files and caches.
         modules: The modules that the child imports first. It can read their packages, wherever those are.
     """
-    is_confined = _is_linux() and grant.reach is not Reach.CLUSTER
+    is_confined = _is_linux()
     call_filter = grant.reach.value if is_confined and seccomp.is_available() else "none"
     command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()), call_filter, *modules)
-    environment = inherited_environment(grant.reach) | {"NUMBA_CACHE_DIR": str(scratch)}
+    environment = inherited_environment() | {"NUMBA_CACHE_DIR": str(scratch)}
     if not is_confined:
         return command, environment
 

@@ -85,7 +85,7 @@ class _Setup(NamedTuple):
         inode = None
         if grant.folder is not None:
             inode = private_directory(grant.folder).stat().st_ino
-        return cls(grant, confinement.inherited_environment(grant.reach), inode)
+        return cls(grant, confinement.inherited_environment(), inode)
 
 
 class SandboxProcess:

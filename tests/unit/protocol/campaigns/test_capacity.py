@@ -6,12 +6,10 @@ import numpy as np
 import pytest
 
 from hydra_node.chain.contracts.ceilings import Ceilings
-from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
 from hydra_node.protocol.scoring_models.catalog import Models
-from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.encoders import fit_encoder
-from hydra_validator.scoring.scorer import Scorer
+from hydra_validator.scoring.score import RevealedSubmission, fit_scorer
 from tests.support.chain.profiles import limits_of
 from tests.support.items import array_view, make_item, raw_item, text_view
 
@@ -32,13 +30,12 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     view = array_view((4,), classes=600)
     rows = np.random.default_rng(1).integers(256, size=(view.classes, 4), dtype="u1")
     reference = [make_item(view, row, label) for label, row in enumerate(rows)]
-    encoder = fit_encoder(view, Models(), reference, 0)
-    scorer = Scorer.fit(reference, encoder, Abstention.of(encoder.view, reference), Authorship.CONTRIBUTOR, 0)
     seconds = []
+    scorer = fit_scorer(reference, view, seed=0)
     for start in range(0, 48, 12):
         lot = [raw_item(view.content(item)[::-1], view.label(item)) for item in reference[start : start + 12]]
         started = time.thread_time()
-        scorer.score(lot, encoder.encode(lot), is_invited=False)
+        scorer.add(RevealedSubmission(start, "", tuple(lot)))
         seconds.append(time.thread_time() - started)
     first, *later = seconds  # the first lot also pays for what a process loads only once
     assert Capacity(view, 600, 4096, 12).window > first + 4095 * np.median(later)

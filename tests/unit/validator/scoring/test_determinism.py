@@ -16,9 +16,8 @@ from PIL import Image
 from hydra_node.datasets import cells
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
-from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models.catalog import Models
-from hydra_validator.scoring import alignment, encoders, linalg, neighbors, pieces, report
+from hydra_validator.scoring import alignment, encoders, feature_store, linalg, report
 from hydra_validator.scoring.copies import duplicates
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from hydra_validator.scoring.sound import fingerprints, spectrogram
@@ -125,7 +124,7 @@ def test_threads_and_instruction_sets_change_nothing(here: list[CampaignScore]) 
 @pytest.mark.slow
 def test_the_size_of_batches_changes_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(duplicates, "_AT_ONCE", 37)
-    monkeypatch.setattr(neighbors, "_AT_ONCE", 2900)
+    monkeypatch.setattr(feature_store, "PIECE", 50)
     assert scored() == here
 
 
@@ -151,15 +150,3 @@ def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) 
     matrix[3, 20] += 2
     other = replace(first, matrix=hashlib.sha256(matrix.tobytes()).digest())
     assert root_of([replace(score, submissions=(other, *score.submissions[1:]))]) != root_of([score])
-
-
-@pytest.mark.slow
-def test_pieces_on_all_cores_change_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pieces, "PIECE", 50)
-    with pieces.using():
-        assert scored() == here
-
-
-def test_a_cluster_that_is_not_there_is_named() -> None:
-    with pytest.raises(HydraError, match="nowhere"), pieces.using("ray://nowhere:1"):
-        pass

@@ -6,7 +6,6 @@ import pytest
 import torch
 
 from hydra_node.protocol.scoring_models import models
-from hydra_validator.scoring import pieces
 from hydra_validator.scoring.score import CampaignScore
 from tests.support.machines import start_machine
 from tests.support.validator.tiny_models import save_models, score_random_campaign
@@ -32,17 +31,3 @@ def test_instruction_sets_threads_and_batch_sizes_change_nothing(folder: Path) -
         first, second = old.submit(score_all, folder, 1, 30), new.submit(score_all, folder, 2, 2048)
         assert first.result() == second.result()
     assert sum(score.score > 0 for score in first.result()) >= 0.9 * CAMPAIGNS
-
-
-@pytest.mark.slow
-def test_a_ray_cluster_changes_nothing(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    ray = pytest.importorskip("ray", reason="ray is not installed")
-    here = [score_random_campaign(folder, seed) for seed in (0, 1)]
-    monkeypatch.setattr(pieces, "PIECE", 20)
-    (tmp_path / "tokenizers.py").write_text("raise RuntimeError('a worker imported from the current directory')")
-    monkeypatch.chdir(tmp_path)
-    try:
-        with pieces.using("local"):
-            assert [score_random_campaign(folder, seed) for seed in (0, 1)] == here
-    finally:
-        ray.shutdown()

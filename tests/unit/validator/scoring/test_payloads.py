@@ -8,7 +8,6 @@ import io
 import tarfile
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -16,6 +15,7 @@ from unittest.mock import AsyncMock
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError, StorageError
@@ -62,7 +62,7 @@ async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.It
         reveal = replace(reveal, cid=str(import_file(io.BytesIO(payload), blocks.__setitem__)))
     store = SimpleNamespace(has=blocks.__contains__, get=blocks.get)
     found = await payloads(SimpleNamespace(store=store, fetch=pytest.fail)).load(reveal)
-    return sandboxed._load(SimpleNamespace(cat=lambda *_: payload), POLICY, found).items, found.fault
+    return sandboxed._load(SimpleNamespace(cat=lambda *_: payload), VIEW, found).items, found.fault
 
 
 def archive(kind: str) -> bytes:
@@ -171,7 +171,7 @@ async def test_dead_cids_delay_an_honest_one_by_their_start_intervals(tmp_path: 
         ]
         reveals, found = [replace(revealed(GOOD), cid=str(cid)) for cid in cids], payloads(host, 15)
         await asyncio.wait_for(found.fetch(reveals), 90)
-    assert found.held == {reveals[-1]}
+    assert set(found.held) == {reveals[-1]}
 
 
 async def test_a_payload_that_its_payer_never_proves_to_have_gets_only_one_sandbox(
@@ -186,9 +186,9 @@ async def test_a_payload_that_its_payer_never_proves_to_have_gets_only_one_sandb
             patch.setattr(host.exchange, "require_possession", AsyncMock(side_effect=ContentNotFoundError("no proof")))
             for _ in range(3):
                 await found.fetch([reveal])
-        assert (found.held, found.withheld) == (set(), {reveal})
+        assert (found.held, found.withheld) == ({}, {reveal})
         await found.fetch([reveal])
-    assert (found.held, sandbox.call_count) == ({reveal}, 1)
+    assert (set(found.held), sandbox.call_count) == ({reveal}, 1)
 
 
 async def test_invalid_payloads_cannot_deadlock_the_threads_of_a_node(tmp_path: Path) -> None:
@@ -199,7 +199,7 @@ async def test_invalid_payloads_cannot_deadlock_the_threads_of_a_node(tmp_path: 
             asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
             found, reveals = payloads(host), [replace(revealed(GOOD), cid=str(cid)) for cid in junk]
             await found.fetch(reveals)
-            assert found.held == set(reveals)
+            assert set(found.held) == set(reveals)
             remote = await asyncio.to_thread(source.ipfs.add, bytes(3 * unixfs.CHUNK_BYTES + 1))
             await asyncio.to_thread(host.ipfs.pin, remote)
 

@@ -13,6 +13,7 @@ from hydra_node.roles.sponsor.campaigns import reference
 from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_validator.scoring import rule
 from hydra_validator.scoring.answers import Authorship
+from hydra_validator.scoring.feature_store import FeatureStore
 from hydra_validator.scoring.sound import spectrogram
 from hydra_validator.scoring.unread import UnreadScorer
 from tests.support.hub import require_model
@@ -91,10 +92,13 @@ def test_the_default_model_checks_the_transcripts_that_recur_and_survives_any_cl
 
 
 @pytest.mark.slow
-def test_one_example_suffices_to_refuse_a_blank_or_copied_recording():
-    scorer = UnreadScorer.fit(VIEW, Authorship.CONTRIBUTOR, voices.to_items(spoken("m1", WORDS[:1])))
+@pytest.mark.parametrize("examples", [0, 1])
+def test_no_example_is_needed_to_refuse_a_blank_or_copied_recording(examples):
     new = phoned("f2", WORDS[:1])
     faster = voices.changed(new, voices.COPIES["10% faster"], np.random.default_rng(1))
     lots = map(voices.to_items, (new, new, faster, static(WORDS[:1])))
+    store = FeatureStore()
+    known = voices.to_items(spoken("m1", WORDS[:1]))[:examples]
+    scorer = UnreadScorer.fit(VIEW, Authorship.CONTRIBUTOR, known, store)
     reasons = [scorer.score(lot, scorer.encode(lot), is_invited=True).reasons[0] for lot in lots]
     assert reasons == ["", rule.EXACT_DUPLICATE, rule.NEAR_DUPLICATE, rule.INCOHERENT]

@@ -8,6 +8,10 @@ item's neighbors, so that neither a crowded region nor a large campaign looks co
 - How little content it shares with its sources alone, in aligned pixels, in words or in cells.
 
 Recordings are the exception. Two takes of a word are as near as a copy, so only their aligned detail counts.
+
+The index holds a vector of a few hundred bytes for each item, and is searched exhaustively, like the flat index of
+Johnson et al. 2019. That takes a few milliseconds for 36,000 clips. Only the nearest items' detail is then read from
+disk. An approximate index would be faster still, but a contributor could crowd its cells to hide a copy's source.
 """
 
 import math
@@ -18,11 +22,10 @@ from typing import NamedTuple, Self
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_validator.scoring import alignment
 from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.feature_store import FeatureStore, StoredDetail
 from hydra_validator.scoring.neighbors import FAR, nearest, smallest, squared_distances
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
-from hydra_validator.scoring.sound import fingerprints
 
 _TO_SOURCE, _TO_AVERAGE = 0, 1  # the places of the first two measures
 _UNUSED = -1.0  # a limit that no novelty is below
@@ -62,35 +65,44 @@ class DuplicateIndex:
     """The reference and the items that were accepted so far.
 
     Attributes:
-        known: The indexed items, the reference first.
-        reference_size: The number of reference items in `known`.
+        store: Holds the detail of photos and recordings.
+        buffer: The indexed items, the reference first, followed by room for more.
+        size: The number of indexed items.
+        reference_size: The number of reference items among them.
         obvious: The novelty (3,) up to which an item is a copy in any submission.
         limits: The novelty (levels, 3) at each of `_LEVELS`.
     """
 
-    known: Rows
+    store: FeatureStore
+    buffer: Rows
+    size: int
     reference_size: int
     obvious: Values
     limits: Values
 
     @classmethod
-    def fit(cls, reference: Rows, numbers: int) -> Self:
-        """Learn how much distinct items resemble each other.
+    def of_recordings(cls, reference: Rows, store: FeatureStore) -> Self:
+        """Index a reference of recordings, which may be empty."""
+        # How evenly the reference's speakers repeat a word says nothing about another speaker, so nothing is learned.
+        fixed = np.array([(_UNUSED, _UNUSED, limit) for limit in _CLIP_LIMITS])
+        return cls(store, store.store_details(reference), len(reference), len(reference), fixed[0], fixed[1:])
+
+    @classmethod
+    def fit(cls, reference: Rows, numbers: int, store: FeatureStore) -> Self:
+        """Learn how much distinct items other than recordings resemble each other.
 
         Args:
             reference: The reference set, in random order.
             numbers: How many features of an appearance are numbers rather than categories.
+            store: Where the detail of photos is kept.
         """
-        if isinstance(reference.content[0], fingerprints.Fingerprint):
-            # How evenly the reference's speakers repeat a word says nothing about another speaker.
-            fixed = np.array([(_UNUSED, _UNUSED, limit) for limit in _CLIP_LIMITS])
-            return cls(reference, len(reference), fixed[0], fixed[1:])
-        are_photos = isinstance(reference.content[0], alignment.Photo)
+        reference = store.store_details(reference)
+        are_photos = isinstance(reference.content[0], StoredDetail)
         count = _CALIBRATION_PHOTOS if are_photos else _CALIBRATION_ITEMS
         usual = []
         for place, distances in enumerate(_distances(reference.take(slice(count)), reference)):
             distances[:, place] = FAR
-            usual.append(_novelty(reference, place, distances, len(reference)))
+            usual.append(_novelty(store, reference, place, distances, len(reference)))
         obvious, limits = [], []
         for measure in np.array(usual).T:
             # Near-copies within the reference must not excuse all copies.
@@ -106,23 +118,28 @@ class DuplicateIndex:
             obvious[_TO_AVERAGE] = _UNUSED
             limits[_TO_AVERAGE] = [_UNUSED] * len(_LEVELS)
             limits[_TO_SOURCE][0] /= 2
-        return cls(reference, len(reference), np.array(obvious), np.array(limits).T)
+        return cls(store, reference, len(reference), len(reference), np.array(obvious), np.array(limits).T)
+
+    @property
+    def reference(self) -> Rows:
+        """The rows of the reference."""
+        return self.buffer.take(slice(self.reference_size))
 
     def find(self, rows: Rows) -> tuple[Mask, Values]:
         """Return which items of one submission are copies, and their novelty (n,), which is suspicious below 1."""
-        pool = Rows.join([self.known, rows])
-        is_source = np.arange(len(pool)) < len(self.known)
+        pool = self._followed_by(rows)
+        is_source = np.arange(len(pool)) < self.size
         novelty, crowding = np.zeros((len(rows), 3)), np.zeros(len(rows))
         for index, to_all in enumerate(_distances(rows, pool)):
-            place = len(self.known) + index
+            place = self.size + index
             distances = np.where(is_source, to_all, FAR)
-            novelty[index] = _novelty(pool, place, distances, self.reference_size)
+            novelty[index] = _novelty(self.store, pool, place, distances, self.reference_size)
             neighbors = _nearest(distances[-1], _NEIGHBORS)
             crowding[index] = len(neighbors) / max(1, (neighbors < self.reference_size).sum())
             # Many copies of one source would otherwise make each other look ordinary.
             is_source[place] = (novelty[index] > self.obvious).all()
 
-        copies = ~is_source[len(self.known) :]
+        copies = ~is_source[self.size :]
         # A resemblance by chance is the likelier, the more items have joined the reference's in that region. The first
         # measure is affected least, since both of its distances shrink.
         factors = np.array([np.sqrt(crowding), crowding, crowding]) * self._brevity(rows)
@@ -138,18 +155,30 @@ class DuplicateIndex:
         """Return which texts of one submission say what a reference item says, given a multilingual encoder."""
         if not rows:
             return np.zeros(0, np.bool_)
-        public = self.known.features[: self.reference_size]
+        public = self.reference.features
         usual = _distance_ratio(nearest(public[:_AT_ONCE], public, _BYSTANDER + 1, leave_one_out=True))
         novelty = _distance_ratio(nearest(rows.features, public, _BYSTANDER + 1))
         return select_junk(-novelty, novelty < _TRANSLATED, rate(usual < _TRANSLATED), _TRANSLATED_RATE)
 
     def add(self, rows: Rows) -> None:
         """Add accepted items."""
-        self.known = Rows.join([self.known, rows])
+        self.size = len(self._followed_by(rows))
+
+    def _followed_by(self, rows: Rows) -> Rows:
+        """Return the indexed items and then `rows`, without copying the former. The next call overwrites the latter."""
+        rows = self.store.store_details(rows)
+        end = self.size + len(rows)
+        if end > len(self.buffer):
+            known = self.buffer.take(slice(self.size))
+            self.buffer = Rows.join([known, rows, known])  # the second copy only makes room
+        self.buffer.put(self.size, rows)
+        return self.buffer.take(slice(end))
 
     def _brevity(self, rows: Rows) -> Values:
         """Return how much likelier each item is to recur by chance because it has few words or cells."""
-        usual = percentile(np.array([len(each) for each in self.known.content[: self.reference_size]]), 50)
+        if not self.reference_size or isinstance(self.reference.content[0], StoredDetail):
+            return np.ones(len(rows))
+        usual = percentile(np.array([len(each) for each in self.reference.content]), 50)
         sizes = np.array([max(1, len(each)) for each in rows.content])
         return np.asarray(np.square(np.maximum(1, usual / sizes)))
 
@@ -164,12 +193,15 @@ def _distances(rows: Rows, pool: Rows) -> Iterator[Integers]:
         yield from np.stack(distances, axis=1)
 
 
-def _novelty(pool: Rows, place: int, distances: Integers, reference_size: int) -> tuple[float, float, float]:
+def _novelty(
+    store: FeatureStore, pool: Rows, place: int, distances: Integers, reference_size: int
+) -> tuple[float, float, float]:
     """Measure the item at `place` against those of the `pool` whose `distances` are not `FAR`."""
     content = pool.content[place]
-    if isinstance(content, fingerprints.Fingerprint):
+    if isinstance(content, StoredDetail) and not content.is_photo:
         in_turn = np.column_stack([_nearest(each, _CLIP_NEIGHBORS) for each in distances]).ravel()
-        return 1.0, 1.0, fingerprints.mismatch(content, [pool.content[each] for each in dict.fromkeys(in_turn)])
+        earlier = [pool.content[each] for each in dict.fromkeys(in_turn)]
+        return 1.0, 1.0, store.mismatch(content, earlier) if earlier else 1.0
     neighbors = _nearest(distances[0], _NEIGHBORS)
     to_source = math.sqrt(distances[0, neighbors[0]] / max(1, distances[0, neighbors[_BYSTANDER]]))
     # The reference is public, so it holds the likeliest sources, even when later items are nearer.
@@ -177,9 +209,9 @@ def _novelty(pool: Rows, place: int, distances: Integers, reference_size: int) -
     to_average = min(
         _distance_to_average(pool.appearance[place], pool.appearance[each]) for each in (neighbors, public)
     )
-    if isinstance(content, alignment.Photo):
+    if isinstance(content, StoredDetail):
         candidates = pool.content[_nearest(distances[1], _PHOTO_NEIGHBORS)]
-        return to_source, to_average, alignment.mismatch(content, list(candidates))
+        return to_source, to_average, store.mismatch(content, list(candidates))
     # Nearly any row consists of cells of two others, so only texts and images count as spliced.
     sources = 1 if pool.signature.size else _SPLICED
     candidates = pool.content[_nearest(distances[-1], _NEIGHBORS)]

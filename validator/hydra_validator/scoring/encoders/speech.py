@@ -25,6 +25,7 @@ _ALWAYS_SPEECH, _NEVER_SPEECH = 10 * DECIBEL, 22 * DECIBEL  # below the loudest 
 _ARTICULATED, _RANGE = 35 * DECIBEL, 50 * DECIBEL  # below the loudest frame, and below the loudest band
 _BINS_PER_BAND = 4
 _THUMBNAIL_TIMES, _THUMBNAIL_BANDS = 6, 60
+_THUMBNAIL_SIZE = _THUMBNAIL_TIMES * _THUMBNAIL_BANDS // _BINS_PER_BAND
 _AT_ONCE = 64  # clips whose spectrograms are held
 
 
@@ -49,8 +50,9 @@ class SpeechEncoder:
         return cls(view, models, transcript_classes(view, reference) if models.encoder else {})
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Encode at least one item. Each row is independent of the others. A transcript affects only the label."""
-        return Rows.join([self._encode(items[start : start + _AT_ONCE]) for start in range(0, len(items), _AT_ONCE)])
+        """Encode items. Each row is independent of the others. A transcript affects only the label."""
+        starts = range(0, max(1, len(items)), _AT_ONCE)
+        return Rows.join([self._encode(items[start : start + _AT_ONCE]) for start in starts])
 
     def _encode(self, items: Sequence[Item]) -> Rows:
         mels, content, texture = [], [], []
@@ -61,12 +63,12 @@ class SpeechEncoder:
             mels.append(levels - levels.max())
             content.append(fingerprints.prepare(to_levels(power)))
             texture.append([_articulation(power)])
-        thumbnails = np.array([_thumbnail(mel) for mel in mels])
+        thumbnails = np.array([_thumbnail(mel) for mel in mels], np.int8).reshape(-1, _THUMBNAIL_SIZE)
         model: Any = self.models.encoder
         features = model.embed([mel / DECIBEL for mel in mels]) if model else thumbnails
-        labels = np.array([self.classes.get(transcript_of(self.view, item), OTHER_TRANSCRIPT) for item in items])
-        rows = Rows.of(labels, features, thumbnails, content)
-        return replace(rows, texture=np.array(texture), signature=features)
+        labels = [self.classes.get(transcript_of(self.view, item), OTHER_TRANSCRIPT) for item in items]
+        rows = Rows.of(np.array(labels, np.int64), features, thumbnails, content)
+        return replace(rows, texture=np.array(texture).reshape(-1, 1), signature=features if model else rows.signature)
 
 
 def _loudness(power: Values) -> Integers:

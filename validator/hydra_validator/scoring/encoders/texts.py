@@ -61,16 +61,22 @@ class TextEncoder:
         return cls(view, models, seed, frozenset(map(view.content, counted)), pairs)
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Encode at least one item. Each row is independent of the others."""
+        """Encode at least one item. Each row is independent of the others, and of the seed."""
         parts = self._parts(items)
-        texts = [_fold(" ".join(each), self.view.text_bytes) for each in parts]
-        words = [_words(text) for text in texts]
+        words = [_words(self._folded(each)) for each in parts]
         spelling = hash_characters([" ".join(each) for each in words])
-        rows = Rows.of(self.view.labels(items), self._embed(parts), spelling, [_hash_words(each) for each in words])
+        return Rows.of(self.view.labels(items), self._embed(parts), spelling, [_hash_words(each) for each in words])
+
+    def add_fluency(self, rows: Rows, items: Sequence[Item]) -> Rows:
+        """Return the items' `rows` with the texture that the language model finds, which depends on the seed."""
         if self.models.language is None:
             return rows
+        texts = [self._folded(each) for each in self._parts(items)]
         pair_gains = [self._read_pairs(item) for item in items]
         return replace(rows, texture=np.column_stack([self._read(self.models.language, texts), pair_gains]))
+
+    def _folded(self, parts: Sequence[str]) -> str:
+        return _fold(" ".join(parts), self.view.text_bytes)
 
     def _read_pairs(self, item: Item) -> int:
         """Return how many more of an item's pairs of words occur in other reference items forward than backward."""

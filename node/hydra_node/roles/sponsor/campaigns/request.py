@@ -76,8 +76,7 @@ class CampaignRequest(ScoringOptions):
     max_items: Annotated[int | None, Meta(ge=MIN_ITEMS)] = None
     """The most items in a submission. Default: by their size."""
     max_submissions: Annotated[int | None, Meta(ge=MIN_SUBMISSIONS, le=MAX_SUBMISSIONS)] = None
-    """The most submissions that the campaign takes. Fees rise steeply toward this number. Default: twice `items`, up
-    to 1,024."""
+    """The most submissions that the campaign takes. Fees rise steeply toward this number. Default: twice `items`."""
     bond: Amount = ""
     """Deposit for a submission. Default: 2 tokens (testnet: 0.2)."""
     commit_seconds: Annotated[int | None, Meta(ge=1), COMMON] = None

@@ -1,0 +1,145 @@
+"""Check a campaign's submissions as they arrive, and keep the results for the protocol `checks`.
+
+This has two purposes. People can review the campaign while it is open, and the slow work is in the `FeatureStore` by
+the time that the campaign closes. Nothing here decides pay, so a check that fails or lags only delays those two.
+
+One sandbox holds the scorer, which remembers the submissions so far in order to find copies. A new sandbox must first
+be given all of them again, which is fast, because it finds their features in the store.
+"""
+
+import asyncio
+import json
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from hydra_node.chain.database import open_database
+from hydra_node.protocol.campaigns.checks import CheckedSubmission
+from hydra_node.session.recovery import Cause, cause_of
+from hydra_node.system.filesystem import private_directory
+from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_validator.campaign.sandboxed import Scoring, StoredSubmission
+from hydra_validator.committee.judge import Services
+from hydra_validator.committee.retention import job_folder
+
+MIN_IDLE_SECONDS = 60.0
+IDLE_FACTOR = 20
+"""A sandbox waits for more submissions this many times as long as it took to catch up, which so costs at most 5%."""
+MAX_FAILURES = 3
+_REPLY_BYTES = 2**20  # a response ends with the check that exceeds this
+_SCHEMA = """
+PRAGMA synchronous = NORMAL;
+CREATE TABLE IF NOT EXISTS checks (submission INTEGER PRIMARY KEY, cid TEXT NOT NULL, document BLOB NOT NULL);
+"""
+
+
+@dataclass(frozen=True)
+class CheckLog:
+    """The checks of one campaign, in a SQLite file that no sandbox can reach. All methods block."""
+
+    path: Path
+
+    @classmethod
+    def of(cls, services: Services, campaign: int) -> "CheckLog":
+        """Return the log of a campaign, which is deleted together with the campaign's data."""
+        return cls(job_folder(services, campaign) / "checks.sqlite")
+
+    def add(self, check: CheckedSubmission, cid: str) -> None:
+        """Record the check of a submission whose payload has this `cid`."""
+        private_directory(self.path.parent)
+        with closing(open_database(self.path, _SCHEMA)) as database:
+            database.execute("REPLACE INTO checks VALUES (?, ?, ?)", (check.id, cid, msgspec.msgpack.encode(check)))
+
+    def payloads(self) -> dict[int, str]:
+        """Return the CID of each checked submission by ID. After a host restores a backup, an ID can have another."""
+        if not self.path.exists():
+            return {}
+        with closing(open_database(self.path, _SCHEMA)) as database:
+            return dict(database.execute("SELECT submission, cid FROM checks"))
+
+    def read(self, submissions: Sequence[int]) -> list[CheckedSubmission]:
+        """Return the checks of those submissions that have one, as many as fit in a response."""
+        if not self.path.exists():
+            return []
+        found, size = [], 0
+        query = "SELECT document FROM checks WHERE submission IN (SELECT value FROM json_each(?))"
+        with closing(open_database(self.path, _SCHEMA)) as database:
+            for (document,) in database.execute(query, (json.dumps(submissions),)):
+                found.append(msgspec.msgpack.decode(document, type=CheckedSubmission))
+                size += len(document)
+                if size > _REPLY_BYTES:
+                    break
+        return found
+
+
+@dataclass
+class Checker:
+    """Checks the submissions of one campaign.
+
+    Attributes:
+        arrived: Returns the submissions that this validator holds, in commit order.
+        has_closed: Returns whether no further submission can arrive, so that an idle sandbox is of no more use.
+        checked: What `CheckLog.payloads` returns.
+        failures: How often a sandbox has failed on the submission with each ID.
+    """
+
+    services: Services
+    scoring: Scoring
+    log: CheckLog
+    arrived: Callable[[], list[StoredSubmission]]
+    has_closed: Callable[[], bool]
+    checked: dict[int, str]
+    failures: Counter[int]
+
+    def is_behind(self) -> bool:
+        """Return whether a submission awaits its check."""
+        return any(map(self._is_due, self.arrived()))
+
+    async def catch_up(self) -> None:
+        """Check submissions until none has arrived for a while, or until other work needs the memory.
+
+        Raises:
+            CouldNotCheckError: The sandbox has failed. A submission is skipped once it has caused that a few times.
+        """
+        workers = self.services.workers
+        seen: set[int] = set()
+        idle_seconds = MIN_IDLE_SECONDS
+
+        def unseen() -> list[StoredSubmission]:
+            arrived = (each for each in self.arrived() if each.id not in seen)
+            return [each for each in arrived if self.failures[each.id] < MAX_FAILURES]
+
+        async with self.scoring.checking() as check:
+            while waiting := unseen():
+                for submission in waiting:
+                    if workers.is_memory_wanted:
+                        return
+                    is_due, started = self._is_due(submission), time.monotonic()
+                    try:
+                        found = await check(submission, is_due)
+                    except CouldNotCheckError as error:
+                        self.failures[submission.id] += cause_of(error) is not Cause.FULL_DISK
+                        raise
+                    seen.add(submission.id)
+                    if is_due:
+                        await asyncio.to_thread(self.log.add, found, submission.cid)
+                        self.checked[submission.id] = submission.cid
+                    else:
+                        idle_seconds += IDLE_FACTOR * (time.monotonic() - started)
+                await self._wait(idle_seconds, lambda: bool(unseen()))
+
+    async def _wait(self, seconds: float, has_work: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + seconds
+
+        def is_over() -> bool:
+            return time.monotonic() > deadline or self.services.workers.is_memory_wanted or self.has_closed()
+
+        await self.services.watch.until(lambda: is_over() or has_work())
+
+    def _is_due(self, submission: StoredSubmission) -> bool:
+        return self.checked.get(submission.id) != submission.cid and self.failures[submission.id] < MAX_FAILURES
