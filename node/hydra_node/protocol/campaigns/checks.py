@@ -1,7 +1,7 @@
 """What a validator has found out about a campaign's submissions so far (protocol `checks/1`).
 
-A validator checks each submission when it arrives, so that people can review a campaign while it is open. A check is one
-validator's advice, and decides no pay: the final scores use a seed that is drawn only after the campaign has closed.
+A validator checks each submission when it arrives, so that people can review a campaign while it is open. A check is
+one validator's advice, and decides no pay: the final scores use a seed that is drawn only after the campaign closes.
 The validator keeps its checks for as long as it keeps the campaign's data.
 
 A request names submissions, and the response holds those of them that the validator has checked. Neither side has a
