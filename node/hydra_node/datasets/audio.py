@@ -6,9 +6,11 @@ who receives a clip runs FFmpeg on a stranger's bytes.
 """
 
 import io
+import math
 import wave
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
+from itertools import takewhile
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,49 +28,70 @@ MAX_SECONDS = 30
 MAX_SAMPLES = MAX_SECONDS * SAMPLE_RATE
 FULL_SCALE = 32_768
 """Dividing a clip by this gives a waveform between -1 and 1."""
-SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac")
+SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac", ".amr", ".awb",
+            ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph")  # fmt: skip
+"""The endings of audio files. Some cannot be decoded, but a table that names them is still one of speech."""
 _SPEAKER_COLUMNS = ("speaker", "speaker_id", "client_id")
 VOICE_WARNING = (
     "a voice identifies its speaker, even without a name, and can be imitated from recordings; "
     "publish only speakers who agree to that"
 )
+PARTS_REMEDY = "write times as 62.5 or 1:02.5, end the names of columns of milliseconds with _ms, or pass --parts none"
 
 Clip = NDArray[np.int16]
 
-_FORMATS = "WAV, FLAC, MP3, Ogg, WebM or MP4 audio"
+FORMATS = "WAV, FLAC, MP3, Ogg, WebM, MP4 or AMR audio"
 _RATES = range(4_000, 192_001)
 _MAX_CHANNELS = 8
+_SILENT_RANGE = 64  # 60 dB below full scale
+_LEAD_SECONDS = 0.5  # decoded before a part, since a lossy codec needs earlier frames
+_TOLERANCE_SECONDS = 0.15  # for rounded times, and the padding that encoders add
+_MICROSECONDS = 1_000_000
 _MAX_PACKETS = 50_000  # the longest clip has 12,000 of Opus's shortest packets
 _CODECS = ("pcm_u8", "pcm_s16le", "pcm_s24le", "pcm_s32le", "pcm_f32le", "pcm_f64le", "pcm_alaw", "pcm_mulaw",
-           "flac", "alac", "mp3float", "opus", "vorbis", "aac")  # fmt: skip
+           "flac", "alac", "mp3float", "opus", "vorbis", "aac", "amrnb", "amrwb")  # fmt: skip
 # FFmpeg goes by a file's content, not its name. Without these lists, a "clip.wav" could be a playlist that names
 # private files or URLs, whose sound would then be published, or could reach any of hundreds of rarely used decoders.
 _RESTRICTIONS = {
-    "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac",
+    "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac,amr",
     "codec_whitelist": ",".join(_CODECS),
     "protocol_whitelist": "none",
     "max_streams": "8",
 }
 
 
+class Excerpt(NamedTuple):
+    """A stretch of a recording, in seconds from its beginning."""
+
+    start: float
+    end: float
+
+
 @extras.explained()
-def decode(data: bytes) -> Clip:
-    """Decode an audio file to a clip, averaging its channels and resampling it. Tags are left behind.
+def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
+    """Decode an audio file to a clip, mixing its channels and resampling it. Tags are left behind.
+
+    Args:
+        data: The file's contents, or the open file.
+        part: The stretch to decode, of a file of any length. A file that lasts just as long as the part has been cut
+            out already, and is decoded whole.
 
     Raises:
-        InvalidDataError: The file is corrupt or empty, has an unsupported format, or is longer than `MAX_SECONDS`.
+        InvalidDataError: The file is corrupt or empty, has an unsupported format, or ends before the part does, or the
+            clip would be longer than `MAX_SECONDS`.
         HydraError: The extra `audio` is not installed.
     """
     import av
 
+    file = io.BytesIO(data) if isinstance(data, bytes) else data
     try:
-        container = av.open(io.BytesIO(data), "r", container_options=_RESTRICTIONS, metadata_errors="ignore")
-    except (av.FFmpegError, ValueError, OverflowError) as error:
-        raise InvalidDataError("not a supported audio file", expected=_FORMATS) from error
+        container = av.open(file, "r", container_options=_RESTRICTIONS, metadata_errors="ignore")
+    except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
+        raise InvalidDataError("not a supported audio file", remedy=f"convert it to {FORMATS}") from error
     try:
         with container:
-            return _to_clip(_read_frames(container))
-    except (av.FFmpegError, ValueError, OverflowError) as error:
+            return _decode_part(container, part) if part else _to_clip(_read_frames(container))
+    except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
         raise InvalidDataError(f"unreadable audio ({error})") from error
 
 
@@ -89,6 +112,11 @@ def from_waveform(waveform: NDArray[np.floating], rate: int) -> Clip:
     frame = av.AudioFrame.from_ndarray(waveform.astype(np.float32)[None], format="flt", layout="mono")
     frame.sample_rate = rate
     return _to_clip([frame])
+
+
+def is_silent(clip: Clip) -> bool:
+    """Return whether a clip has no more sound than a muted microphone gives."""
+    return int(clip.max()) - int(clip.min()) < _SILENT_RANGE
 
 
 def speaker_columns(names: Iterable[str]) -> list[str]:
@@ -124,8 +152,37 @@ def encode(clip: Clip) -> bytes:
     return file.getvalue()
 
 
-def _read_frames(container: "InputContainer") -> Iterator["AudioFrame"]:
-    """Yield the decoded frames of a file's only audio track, and stop as soon as it exceeds a limit."""
+def _decode_part(container: "InputContainer", part: Excerpt) -> Clip:
+    """Decode only the frames around a part, so that its cost does not depend on the length of the file."""
+    seconds = part.end - part.start
+    _check_duration(round(seconds, 3))
+    if container.duration and abs(container.duration / _MICROSECONDS - seconds) < _TOLERANCE_SECONDS:
+        return _to_clip(_read_frames(container))
+    start = part.start + (container.start_time or 0) / _MICROSECONDS
+    if part.start > _LEAD_SECONDS:
+        container.seek(round((start - _LEAD_SECONDS) * _MICROSECONDS))
+    # Seeking may land well before the part.
+    frames = list(takewhile(lambda each: _time_of(each) < start + seconds, _read_frames(container, lead=MAX_SECONDS)))
+    reached = _time_of(frames[-1]) + frames[-1].samples / frames[-1].sample_rate if frames else -math.inf
+    if seconds <= 0 or reached + _TOLERANCE_SECONDS < start + seconds:
+        raise InvalidDataError(
+            f"the recording has no part from {part.start:g} s to {part.end:g} s", remedy=PARTS_REMEDY
+        )
+    skipped = max(0, round((start - _time_of(frames[0])) * SAMPLE_RATE))
+    return _to_clip(frames, skipped, round(seconds * SAMPLE_RATE))
+
+
+def _time_of(frame: "AudioFrame") -> float:
+    if frame.time is None:
+        raise InvalidDataError("the audio has no timestamps by which to find a part", remedy="convert it to FLAC")
+    return frame.time
+
+
+def _read_frames(container: "InputContainer", lead: float = 0) -> Iterator["AudioFrame"]:
+    """Yield the decoded frames of a file's only audio track, and stop as soon as it exceeds a limit.
+
+    The frames may last `lead` seconds longer than a clip, if the caller discards those.
+    """
     if len(container.streams.audio) != 1:
         raise InvalidDataError(f"the file has {len(container.streams.audio)} audio tracks", expected="one")
     [track] = container.streams.audio
@@ -143,22 +200,27 @@ def _read_frames(container: "InputContainer") -> Iterator["AudioFrame"]:
             if frame.layout.nb_channels > _MAX_CHANNELS:
                 raise InvalidDataError(f"the audio has more than {_MAX_CHANNELS} channels")
             samples += frame.samples
-            _check_duration(samples / frame.sample_rate)
+            _check_duration(samples / frame.sample_rate - lead)
             yield frame
 
 
-def _to_clip(frames: Iterable["AudioFrame"]) -> Clip:
+def _to_clip(frames: Iterable["AudioFrame"], skipped: int = 0, length: int = MAX_SAMPLES) -> Clip:
     import av
 
     resampler = av.AudioResampler(format="dbl", rate=SAMPLE_RATE)
     resampled = [part for frame in frames for part in resampler.resample(frame)]
     resampled += resampler.resample(None)  # what the filter still holds
-    if not resampled:
+    if sum(part.samples for part in resampled) <= skipped or not length:
         raise InvalidDataError("the audio has no samples")
     channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in resampled])
     if not np.isfinite(channels).all():
         raise InvalidDataError("the audio has samples that are not finite")
-    waveform = channels[:MAX_SAMPLES].mean(axis=1)  # resampling may round the length up
+    channels = channels[skipped : skipped + length]  # resampling may also round the length up
+    waveform = channels.mean(axis=1)
+    # The mean of n unrelated channels has 1/n of their power. With much less, a badly wired one cancels the others.
+    powers = channels.var(axis=0)
+    if 2 * len(powers) * waveform.var() < powers.mean():
+        waveform = channels[:, powers.argmax()]
     # Floating-point files, lossy codecs and resampling can exceed full scale. Clipping would distort the sound.
     waveform /= max(1.0, np.abs(waveform).max())
     samples = np.minimum(np.rint(waveform * FULL_SCALE), FULL_SCALE - 1)

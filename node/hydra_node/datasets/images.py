@@ -12,6 +12,8 @@ from PIL import Image, ImageOps, UnidentifiedImageError
 from hydra_node.datasets.errors import InvalidDataError
 
 MAX_PIXELS = 120_000_000
+SUFFIXES = (".jpg", ".jpeg", ".jfif", ".png", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".heif", ".avif",
+            ".mpo", ".ppm", ".pgm")  # fmt: skip
 # An allowlist, because some Pillow plugins (EPS) run external programs.
 _FORMATS = ("JPEG", "PNG", "BMP", "GIF", "WEBP", "TIFF", "PPM", "AVIF", "HEIF")
 

@@ -53,9 +53,6 @@ def open_holdout(ipfs: IpfsClient, holdout: Holdout, trained: Sequence[Column], 
             remedy="pass it again: Client.evaluate(job, test=...)",
         )
     options = holdout.options
-    for label in with_role(trained, "label"):
-        if "," in label.name:  # several columns of 0 and 1, which are merged as they are read
-            options = replace(options, label=options.label or label.name)
     with ExitStack() as stack:
         try:
             preferred = replace(options, split=options.split or "test")

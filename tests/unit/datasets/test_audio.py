@@ -1,6 +1,8 @@
 """Decoding of audio files, honest and hostile."""
 
+import io
 import random
+import wave
 from contextlib import suppress
 
 import numpy as np
@@ -39,6 +41,34 @@ def test_every_format_keeps_its_duration_pitch_and_loudness(name):
     assert len(clip) / audio.SAMPLE_RATE == pytest.approx(0.5, abs=0.05)
     assert np.abs(np.fft.rfft(clip, audio.SAMPLE_RATE)).argmax() == 440
     assert clip[2000:6000].std() == pytest.approx(tone().std(), rel=0.1)
+
+
+@pytest.mark.parametrize("name", [name for name in FORMATS if name != "studio"])
+def test_a_part_of_a_long_file_is_cut_where_it_is_meant(name):
+    container, codec, rate, _, options = FORMATS[name]
+    sound = np.zeros(33 * rate, np.int16)
+    sound[31 * rate : 32 * rate] = tone(seconds=1, rate=rate)
+    clip = audio.decode(recording(sound, container, codec, rate=rate, options=options), audio.Excerpt(30.5, 32.5))
+
+    loud = np.flatnonzero(np.abs(clip) > 8000) / audio.SAMPLE_RATE
+    assert (loud[0], loud[-1], len(clip)) == (pytest.approx(0.5, abs=0.03), pytest.approx(1.5, abs=0.03), 32_000)
+
+
+def test_a_part_may_be_as_long_as_a_clip():
+    assert len(audio.decode(audio.encode(tone(seconds=33)), audio.Excerpt(2.2, 32.2))) == audio.MAX_SAMPLES
+
+
+def test_a_voice_note_in_amr_is_decoded():
+    frame = b"\x3c" + bytes(31)  # 20 ms
+    assert len(audio.decode(b"#!AMR\n" + 50 * frame)) == audio.SAMPLE_RATE
+
+
+@pytest.mark.parametrize(("gain", "loudness"), [(-1, 1), (-0.8, 1), (0, 0.5), (1, 1)])
+def test_an_inverted_channel_does_not_cancel_the_other(gain, loudness):
+    with wave.open(file := io.BytesIO(), "wb") as writer:
+        writer.setparams((2, 2, audio.SAMPLE_RATE, 0, "NONE", ""))
+        writer.writeframes(np.column_stack([gain * tone(), tone()]).astype("<i2").tobytes())
+    assert audio.decode(file.getvalue()).std() == pytest.approx(loudness * tone().std(), rel=0.01)
 
 
 def test_the_longest_clip_survives_a_wav_file_and_a_shard_unchanged():

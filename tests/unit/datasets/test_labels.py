@@ -80,7 +80,7 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
         (labeled([[0, 2, "PER"]]), "a tag for each word.*row 1"),
         ("prompt,chosen,rejected\na,b,c\n", "preference pairs, which Hydra does not support.*language modeling"),
         ("anchor,positive\na,b\n", "embeddings, which Hydra does not support"),
-        ("path,sentence\na.mp3,hello\n", "there is no recording"),
+        ("path,sentence\na.mp3,hello\n", "names files such as 'a.mp3', but none was found"),
         ([{"audio": {"array": [0.1]}, "text": "hello"}], "speech"),
     ],
 )

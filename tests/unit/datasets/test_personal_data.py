@@ -49,7 +49,7 @@ def test_what_is_found():
     "row",
     [
         {"text": "hi", "unused": "ada@example.com"},
-        {"text": "hi", "votes": {"ada@example.com": 1}},
+        {"text": "hi", "label": "a", "tools": [{"ada@example.com": 1}]},
         {"label": "a", "paid_with": 4111111111111111.0},
         {"label": "a", "homePhone": 2025550100},
         {"label": "a", "_plot_latitude": 0.0555123},
@@ -61,11 +61,11 @@ def test_what_is_found():
         {"label": "a", "lat_wgs84": "N 48.5551"},
         {"label": "a", "Northing": 5551234},
         {"label": "a", "pickupLng": -73.5551},
-        {"text": "hi", "_geolocation": [-1.5551, 36.8172]},
+        {"text": "hi", "label": "a", "_geolocation": [-1.5551, 36.8172]},
         {"text": "hi", "ID del dispositivo": "a555b7c9"},
         {"text": "hi", "_submitted_by": "nurse555"},
         {"messages": [{"role": "user", "content": "Hi,\n202-555-0100"}]},
-        {"text": "hi", "tokens": ["020", "7946", "0958"]},
+        {"text": "hi", "label": "a", "tokens": ["020", "7946", "0958"]},
     ],
 )
 def test_publication_stops_with_the_place_but_not_the_value(tmp_path, row):
@@ -97,8 +97,18 @@ def test_texts_in_a_binary_column_are_searched(tmp_path):
         create(tmp_path / "a.parquet")
 
 
-def test_the_names_of_columns_are_searched(tmp_path):
-    path = write_files(tmp_path, {"a.csv": "text,ada@example.com\nhi,yes\n"})
+def test_a_nested_field_is_known_by_its_own_name(tmp_path):
+    path = write_files(tmp_path, {"a.json": '{"text": "hi", "meta": {"username": "nurse555"}}'})
+    with pytest.raises(InvalidDataError, match=r"personal data: column 'meta\.username'"):
+        create(path)
+
+
+@pytest.mark.parametrize(
+    "files",
+    [{"a.csv": "text,ada@example.com\nhi,yes\n"}, {"a.json": '{"text": "hi", "votes": {"ada@example.com": 1}}'}],
+)
+def test_the_names_of_columns_are_searched(tmp_path, files):
+    path = write_files(tmp_path, files)
     with pytest.raises(InvalidDataError, match="in the name of a column"):
         create(path, personal_data="skip")
     assert len(create(path, personal_data="keep")[0]) == 1

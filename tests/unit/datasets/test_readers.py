@@ -278,7 +278,7 @@ def test_links_that_leave_the_folder_are_reported(tmp_path):
 def test_linked_image_is_reported_and_must_be_an_image(tmp_path, source):
     write_files(tmp_path, {"private": RED, "data/train.csv": "file,label\n.a.png,cat"})
     (tmp_path / "data/.a.png").symlink_to(tmp_path / "private")
-    assert "linked images from outside the folder" in create(tmp_path / source)[1]
+    assert "linked files from outside the folder" in create(tmp_path / source)[1]
     (tmp_path / "private").write_text("secret")
     with pytest.raises(InvalidDataError, match=r"line 2, column 'file'.*links to"):
         create(tmp_path / source)
@@ -307,7 +307,7 @@ def test_further_pages_of_an_image_are_reported(tmp_path):
 
 def test_image_paths_cannot_leave_the_folder(tmp_path):
     write_files(tmp_path, {"private.png": RED, "data/metadata.csv": "file_name,label\n../private.png,cat"})
-    with pytest.raises(InvalidDataError, match="line 2, column 'file_name'"):
+    with pytest.raises(InvalidDataError, match=r"column 'file_name' names files.*none was found"):
         create(tmp_path / "data")
 
 
@@ -346,6 +346,18 @@ def test_a_field_called_names_declares_no_classes(tmp_path):
     metadata = {"huggingface": json.dumps({"info": {"features": features}})}
     pq.write_table(pa.table(A | {"people": [{"names": "Ada"}] * 2}, metadata=metadata), tmp_path / "a.parquet")
     assert named_values(create(tmp_path / "a.parquet", drop=("people",))[0]) == A
+
+
+@pytest.mark.parametrize(
+    "digits", ["০১২৩৪৫৬৭৮৯", "٠١٢٣٤٥٦٧٨٩", "۰۱۲۳۴۵۶۷۸۹", "၀၁၂၃၄၅၆၇၈၉", "０１２３４５６７８９", "𞥐𞥑𞥒𞥓𞥔𞥕𞥖𞥗𞥘𞥙"]
+)
+def test_numbers_may_have_the_digits_of_any_script(tmp_path, digits):
+    script = str.maketrans("0123456789", digits)
+    rows = "age,weight,zip,label\n" + "18,\u22122\u066b5,007,1\n".translate(script) + "80,3,7,1\n"
+    found = named_values(create(write_files(tmp_path, {"a.csv": rows}))[0])
+    assert found == {"age": [18, 80], "weight": [-2.5, 3], "zip": ["007", "7"], "label": ["1", "1"]}
+    with pytest.raises(InvalidDataError, match="ambiguous comma"):
+        create(write_files(tmp_path, {"a.csv": 'pay,label\n"1,200",a\n'.translate(script)}))
 
 
 def test_a_long_run_of_digits_does_not_hang_the_reader():

@@ -94,10 +94,9 @@ def test_sources_with_other_names_combine_and_share_a_clip_once(tmp_path):
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"a.wav": "private notes"}, r"line 2: a\.wav: not a supported audio file"),
-        ({"a.wav": audio.encode(tone(seconds=31))}, r"a\.wav: the audio is longer than 30 seconds"),
-        ({"metadata.csv": "file_name,text\n../outside.wav,hi\n"}, "there is no recording"),
-        ({"metadata.csv": "file_name,text\na.wav,hi\n,ho\n"}, "line 3.*no audio"),
+        ({"a.wav": "notes", "more/b.FLAC": ""}, r"line 2: a\.wav: not a supported audio file.*convert it"),
+        ({"metadata.csv": "file_name,text\n../outside.wav,hi\n"}, "none was found"),
+        ({"metadata.csv": "take,text\nfirst,hi\n"}, "no table that names them"),
         ({"metadata.csv": "file_name,label\na.wav,dog\n"}, "the transcript.*--completion"),
         ({"metadata.csv": "file_name,noisy,text\na.wav,a.wav,hi\n"}, "--drop"),
     ],

@@ -14,7 +14,7 @@ FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, a folder or archive of these 
 
 NameOption = Annotated[str, typer.Option(help="What the host of the link calls you. Default: your user name.")]
 
-COLUMN_MAPPING = ("label", "text", "image", "split", "sheet", "encoding", "skip_unlabeled")
+COLUMN_MAPPING = ("label", "text", "image", "parts", "split", "sheet", "encoding", "skip_unlabeled", "skip_unusable")
 """The fields of `ReadOptions` that still apply if a campaign or a trained model has already settled the schema."""
 
 

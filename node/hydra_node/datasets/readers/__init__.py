@@ -1,9 +1,10 @@
 """Readers for users' files, folders, archives and hub datasets. They report whatever they change or leave out.
 
-Start with `table.open_table`. `sources` finds the files, `formats` parses them into untyped records, and `profile`
-summarizes each column. From that, `column_roles` and `labels` infer what the columns mean, and `values` converts the
-cells. `bookkeeping` and `row_flags` recognize columns that are not data, and `doubts` refuses a guess that would lose
-something. Before a source is published, `screening` looks for personal data and `geotags` cleans its photos.
+Start with `table.open_table`. `sources` finds the tables, `formats` parses them into untyped records, `records` makes
+those flat, and `media` adds the files that their cells name. `profile` summarizes each column. From that,
+`column_roles` and `labels` infer what the columns mean, and `values` converts the cells. `bookkeeping` and `row_flags`
+recognize columns that are not data, and `column_checks` refuses a guess that would lose something. Before a source is
+published, `screening` looks for personal data and `geotags` cleans its photos.
 """
 
 from collections.abc import Callable
@@ -40,10 +41,12 @@ class ReadOptions(Options):
     """Column of completions, or of the transcripts of recordings."""
     messages: str = ""
     """Column of conversations."""
+    parts: str = ""
+    """Columns START,END that delimit each row's part of a recording, or "none". Default: found by their names."""
     drop: tuple[str, ...] = ()
     """Columns to omit."""
     use: tuple[str, ...] = ()
-    """Columns of a table to learn from, although they look like row numbers, IDs, timestamps or flags."""
+    """Columns of a table to learn from, although they look like bookkeeping or flags, or give the label away."""
     skip_rows: tuple[str, ...] = ()
     """Leave out the rows that have this value, written as COLUMN=VALUE."""
     split: str = ""
@@ -56,6 +59,10 @@ class ReadOptions(Options):
     """Divide arrays and numbers by this. Default: keep arrays, and standardize numbers."""
     skip_unlabeled: bool = False
     """Leave out rows without a label, instead of refusing them."""
+    skip_unusable: bool = False
+    """Leave out rows whose photo or recording is missing, damaged, silent or too long, even if they are many."""
+    keep_silent: Annotated[bool, NO_FLAG] = False
+    """Take silent recordings for usable. The rows of a stored dataset are known by their numbers, so all must stay."""
     keep_unused: Annotated[bool, NO_FLAG] = True
     """Also store the columns that training does not use."""
     keep: Annotated[tuple[str, ...], NO_FLAG] = ()
@@ -68,6 +75,8 @@ class ReadOptions(Options):
     def _validate(self) -> None:
         if not all("=" in each for each in self.skip_rows):
             raise InvalidOptionError("invalid --skip-rows", expected="COLUMN=VALUE, such as answer=reject")
+        if self.parts not in ("", "none") and len(set(self.parts.split(","))) != 2:
+            raise InvalidOptionError("invalid --parts", expected="two columns, such as start,end, or none")
 
     def skipped_values(self) -> dict[str, set[str]]:
         """Return the values of `skip_rows` by their column."""

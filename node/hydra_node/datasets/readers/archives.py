@@ -53,22 +53,22 @@ class Extractor:
     """Extracts into `scratch` under one size limit, so that nesting does not multiply it. Use within `reading`."""
 
     def __init__(self, scratch: Path) -> None:
-        self._scratch = scratch
+        self.scratch = scratch
         self._left = FREE_BYTES
         self._placed: set[str] = set()  # as text, because paths compare without regard to case on Windows
 
     def decompress(self, path: Path) -> Path:
         """Return a decompressed copy of a file, or `path` if it is not compressed."""
-        if not path.is_relative_to(self._scratch):
+        if not path.is_relative_to(self.scratch):
             self._left += MAX_RATIO * path.stat().st_size
         codec = CODECS.get(path.suffix.lower())
         if codec is None:
             return path
-        return self._copy(codec(path), Path(tempfile.mkdtemp(dir=self._scratch)), path.stem)
+        return self._copy(codec(path), Path(tempfile.mkdtemp(dir=self.scratch)), path.stem)
 
     def extract(self, path: Path) -> Path:
         """Extract a zip or tar archive and return its directory."""
-        folder = Path(tempfile.mkdtemp(dir=self._scratch))
+        folder = Path(tempfile.mkdtemp(dir=self.scratch))
         members = _tar_members if format_of(path) in (".tar", ".tgz") else _zip_members
         with closing(members(self.decompress(path))) as opened:
             for name, file in opened:

@@ -6,38 +6,22 @@ A model that reads them can score well for the wrong reason, such as a file that
 import math
 import re
 from collections.abc import Mapping
-from typing import NamedTuple
 
 from hydra_node.datasets.readers import headings
 from hydra_node.datasets.readers.profile import ColumnProfile
 
-
-class _Tool(NamedTuple):
-    """Patterns of the columns that a tool adds. Its `common` names count only beside a `distinctive` one."""
-
-    distinctive: str
-    common: str
-
-
-_ODK = _Tool(
-    "(meta_)?(instance_?id|root_uuid)|deviceid|submission_time|submitter_(id|name)|form(def)?_version",
-    "start(time)?|end(time)?|today|username|device_id|simserial|subscriberid|phonenumber|audit(_url)?|key|edits"
-    "|submission_date|review_state|attachments_(present|expected)|(meta_)?instance_name",
+_SUBMISSION = (
+    r"(\w+_)?(response|submission|submitter|instance|annotation|collector)_?id|record_id|annotator"
+    r"|submi(t|ssion)_?(date|time)"
 )
-_TOOLS = {
-    "ODK, KoboToolbox and SurveyCTO": _ODK,
-    "Qualtrics": _Tool(
-        "response_id|recipient_(last_name|first_name|email)",
-        "(start|end|recorded)_date|status|ip_?address|progress|duration_in_seconds|finished|external_reference"
-        "|location_(latitude|longitude)|distribution_channel|user_language|q_recaptcha_score",
-    ),
-    "SurveyMonkey": _Tool("collector_id", r"(start|end)_date|ip_address|email_address|\w+st_name|custom_data_1"),
-    "LimeSurvey": _Tool("submitdate|last_?page|start_?language", "seed|token|startdate|datestamp|ipaddr"),
-    "REDCap": _Tool(r"record_id|redcap_\w+", r"(\w+_)?(complete|timestamp)"),
-    "Label Studio": _Tool("annotator|annotation_id", "lead_time|(created|updated)_at|agreement|was_cancell?ed"),
-    "Prodigy": _Tool("(input|task)_hash", "answer|timestamp|(view|session|annotator)_id"),
-}
-_KOBO_FIELD = re.compile(r"_(status|validation_status|submitted_by|notes|tags|_version__|version_|xform_id_string)")
+"""The names that only a table of submitted forms or annotations has."""
+_COLLECTION = (
+    r"(start|end|recorded|lead)_?(time|date)?|today|duration.*|progress|finished|status|key|edits|seed|token|e_?mail.*"
+    r"|(user|instance|first|last|meta_instance)?_?name|(\w+_)?(version|complete|hash)|agreement|review_state|last_?page"
+    r"|(device|subscriber)_?id|ip_?addr(ess)?|(user|start)_?language|(audit|recipient|attachments|distribution).*"
+    r"|location_(lat|long)itude|.*(captcha|event_name).*"
+)
+"""The names that, in such a table, more often say how a row was collected than what was answered."""
 _INDEX = r"id|idx|index|[ug]uid|rownames|unnamed_\d+|index_level_\d+|row_?(id|index|no|num|number)"
 _KEY = (
     r".+_(id|uuid)|id_.+|(user|customer|patient|record|respondent)id|#|№|n[°º]|(s|sl|sr|lfd)_?n[or]|n[or]|row"
@@ -50,7 +34,6 @@ _SUBMISSION_TIME = (
     r"|отметка_времени|позначка_часу|タイムスタンプ|时间戳记?|時間戳記|提交时间|타임스탬프|طابع_زمني|ประทับเวลา|टाइमस्टैम्प"
 )
 _EVENT_TIME = r".*(date|time|day|_at).*"
-_EMAIL = r".*(mail|corre[io]|courriel|messagerie|posta|почт|メール|邮|메일).*"
 # Not `dates.readings`: a timestamp must be recognized even in a form that cannot be read, such as with "午後".
 _MOMENT = re.compile(
     r"\D{0,20}\d{1,4}\D{1,14}\d{1,4}(\D{1,3}\d{1,4})?\D{1,8}\d\d?[:.](?P<minute>\d\d)([:.](?P<second>\d\d))?.{0,20}"
@@ -61,22 +44,24 @@ _YEARS = range(1500, 2200)
 
 
 def find(profiles: Mapping[str, ColumnProfile]) -> set[str]:
-    """Return the columns whose names, with their values or their neighbors, show that they are bookkeeping."""
-    found = {name for name, profile in profiles.items() if _is_bookkeeping(name, profile)}
-    for tool in _TOOLS.values():
-        distinctive = {name for name in profiles if headings.matches(tool.distinctive, name)}
-        if distinctive or (tool is _ODK and any(map(_KOBO_FIELD.fullmatch, profiles))):
-            found |= distinctive | {name for name in profiles if headings.matches(tool.common, name)}
-    found.update(_of_microsoft_forms(profiles))
-    return {name for name in found if profiles[name].kind not in ("image", "audio")}
+    """Return the columns whose names, together with their values, show that they are bookkeeping."""
+    cells = {name: profile for name, profile in profiles.items() if profile.kind not in ("image", "audio")}
+    return {name for name, profile in cells.items() if _is_bookkeeping(name, profile)}
 
 
 def suspect(profiles: Mapping[str, ColumnProfile]) -> list[str]:
-    """Return the leading columns whose values look like row numbers or timestamps, whatever their names' language."""
+    """Return the columns that may be bookkeeping, about which the user must decide.
+
+    They are the leading columns whose values look like row numbers or timestamps, whatever their names' language.
+    In a table of submissions, they are also those named like a fact of the collection, such as `duration` or `_status`.
+    """
     known = find(profiles)
     suspects = []
+    if any(name.startswith("_") or headings.matches(f"{_SUBMISSION}|completion_time", name) for name in known):
+        named = [name for name in profiles if name.startswith("_") or headings.matches(_COLLECTION, name)]
+        suspects = [name for name in named if name not in known]
     for name, profile in profiles.items():
-        if name in known:
+        if name in known or name in suspects:
             continue
         is_timestamp = _has_timestamps(profile) and not headings.matches(_EVENT_TIME, name)
         if len(profile.names) < _MIN_ROWS or not (is_timestamp or _counts_rows(profile)):
@@ -86,22 +71,13 @@ def suspect(profiles: Mapping[str, ColumnProfile]) -> list[str]:
 
 
 def _is_bookkeeping(name: str, profile: ColumnProfile) -> bool:
-    if headings.matches(_INDEX, name) or _KOBO_FIELD.fullmatch(name):
+    if headings.matches(f"{_INDEX}|{_SUBMISSION}", name):
         return True
     if headings.matches(_KEY, name):
         # A key that many rows share, such as a shop's, is a category. "NO" may also be a measured gas.
         is_mostly_unique = len(profile.names) > min(profile.max_names, 0.9 * profile.scalars)
         return is_mostly_unique and not profile.is_prose and not profile.counts["fraction"]
     return headings.matches(_SUBMISSION_TIME, name) and _has_timestamps(profile)
-
-
-def _of_microsoft_forms(profiles: Mapping[str, ColumnProfile]) -> list[str]:
-    """Microsoft Forms translates its headings, but always begins with an ID, two times, an address and a name."""
-    match list(profiles):
-        case ["ID" | "Id" | "Id." as number, start, end, email, name, *_] if headings.matches(_EMAIL, email):
-            if _moments(profiles[start]) and _moments(profiles[end]):
-                return [number, start, end, email, name]
-    return []
 
 
 def _moments(profile: ColumnProfile) -> list[re.Match[str]]:

@@ -1,7 +1,9 @@
 """Assignment of roles to columns, from the user's options, conventional names and the values."""
 
 from collections.abc import Collection, Iterable, Sequence
+from itertools import chain
 
+from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option, unsupported
 from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels, row_flags
@@ -34,6 +36,7 @@ _PAIRS = (
 )
 _SYSTEM_PROMPTS = ("system", "system_prompt", "system_message", "system_instruction", "sys_prompt")
 _HISTORIES = ("history", "chat_history", "conversation_history")
+_TOOLS = ("tools", "functions")
 _PROMPTS = ("instruction", "context", "prompt", "user_prompt", "question", "problem", "query", "input")
 _SPEAKERS = ("user", "human")  # a prompt only if there is no other, because it may also name the author
 _COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",), ("assistant", "reply"))
@@ -45,6 +48,10 @@ _OTHER_TASKS = {
     "extractive question answering": ({"context", "question", "answers"},),
 }
 _NAME_COLUMNS = "to train one of these on a table, name its columns with --text, --label, --prompt or --completion"
+WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _HISTORIES, _TOOLS, *_COMPLETIONS))
+"""Columns that a language model reads as one value. An object in one of them is not divided into further columns."""
+FIND_FILES = "name a folder that holds the table and its files, each under the path or the name that the table gives"
+"""The remedy for cells whose files were not found."""
 
 Profiles = dict[str, ColumnProfile]
 Roles = dict[str, tuple[Kind, Role]]
@@ -65,7 +72,20 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str], 
     _reject_conflicts(options)
     if _of_kind(profiles, "audio") and not (options.text or options.image or options.prompt or options.messages):
         return _transcription(profiles, options)
+    if not (options.text or options.prompt or options.messages or _of_kind(profiles, "image")):
+        _refuse_unread_files(profiles)
     return _without_audio(profiles, options, declared, omitted)
+
+
+def _refuse_unread_files(profiles: Profiles) -> None:
+    """Without its recordings, a table of speech would pass for plain text. No missing file may change the task."""
+    for name, profile in profiles.items():
+        if 2 * profile.counts["unread file"] > profile.scalars:
+            raise InvalidDataError(
+                f"column {name!r} names files such as {min(profile.names)!r}, but none was found that can be read",
+                expected=f"images or {audio.FORMATS}",
+                remedy=f"{FIND_FILES}, or pass {spell_option('--drop', name)} to train without them",
+            )
 
 
 def _transcription(profiles: Profiles, options: ReadOptions) -> Roles:
@@ -80,6 +100,7 @@ def _transcription(profiles: Profiles, options: ReadOptions) -> Roles:
         raise _unclear("the recording", [recording, *further], "--drop for all but one")
     others = {name: profile for name, profile in profiles.items() if name != recording}
     transcript = options.completion or _one(others, _TRANSCRIPTS, "--completion")
+    transcript = transcript or _nested(others, list(chain(*_TRANSCRIPTS)))
     if not transcript:
         raise _unclear("the transcript", others, "--completion, or call that column text")
     return {recording: ("audio", "input"), **_given(others, transcript, "text", "completion")}
@@ -141,6 +162,8 @@ def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
     for name in options.use:
         if name not in roles:
             raise InvalidDataError(f"--use has no effect, because the model cannot read {name!r}", remedy="remove it")
+    if (options.parts or options.skip_unusable) and all(kind not in ("audio", "image") for kind, _ in roles.values()):
+        raise no_effect("--parts" if options.parts else "--skip-unusable", "recordings or images")
     if options.skip_unlabeled and not label_kinds:
         raise no_effect("--skip-unlabeled", "labels")
 
@@ -245,7 +268,7 @@ def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
     context: Roles = {}
     for name in _named(_of_kind(others, "text", "category"), _SYSTEM_PROMPTS)[:1]:
         context[name] = "text", "system"
-    for name in _named(others, ("tools", "functions"))[:1]:
+    for name in _named(others, _TOOLS)[:1]:
         context[name] = "text", "tools"
     for name in _histories(others):
         context[name] = "messages", "prompt"
@@ -269,7 +292,8 @@ def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
     pair = next((found for found in candidates if len(found) == 2), [])
     texts = pair or _named(profiles, ("text",)) or _named(strings, _TEXTS)
     if not texts:
-        texts = [name for name in strings if profiles[name].is_prose or len(profiles) == 1]
+        nested = _nested(strings, _TEXTS)
+        texts = [name for name in strings if profiles[name].is_prose or len(profiles) == 1 or name == nested]
         if texts and not has_label and len(profiles) > 1:
             raise _unclear("the target", profiles, "--label, --prompt and --completion, or --text for plain text")
     if len(texts) > 2:
@@ -300,6 +324,12 @@ def _named(columns: Iterable[str], names: Sequence[str]) -> list[str]:
     return [column for name in names for column in columns if column.lower().replace(" ", "_") == name]
 
 
+def _nested(columns: Iterable[str], names: Sequence[str]) -> str:
+    """Return the only column whose path, such as data.text, ends with one of the `names`, or else ""."""
+    found = [column for column in columns if column.lower().rpartition(".")[2] in names]
+    return found[0] if len(found) == 1 else ""
+
+
 def _of_kind(profiles: Profiles, *kinds: Kind) -> list[str]:
     return [name for name, profile in profiles.items() if profile.kind in kinds]
 
@@ -320,13 +350,13 @@ def _single(candidates: list[str], option: str) -> str:
 
 def _unclear(what: str, columns: Iterable[str], option: str) -> InvalidDataError:
     return InvalidDataError(
-        f"cannot tell which column is {what} ({abbreviate([*columns], 20)})", remedy=f"pass {option}"
+        f"cannot tell which column is {what} ({abbreviate([*columns], 40)})", remedy=f"pass {option}"
     )
 
 
 def _refuse_other_tasks(profiles: Profiles) -> None:
     """Recognize data that jobs cannot train on, which could otherwise pass for plain text."""
-    names = {name.lower() for name, profile in profiles.items() if profile.kind != "number"}
+    names = {name.lower().partition(".")[0] for name, profile in profiles.items() if profile.kind != "number"}
     if names.intersection(_ANNOTATIONS) and "text" in names and not any(_named(profiles, tier) for tier in LABELS):
         raise unsupported("spans or other structured annotations", _NAME_COLUMNS)
     for task, layouts in _OTHER_TASKS.items():

@@ -23,7 +23,7 @@ import pyarrow.parquet as pq
 
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import Report, archives, excel, tool_layouts
+from hydra_node.datasets.readers import Report, archives, excel
 from hydra_node.datasets.readers.archives import CODECS, reading
 from hydra_node.datasets.readers.values import to_text
 from hydra_node.system import file_names
@@ -38,6 +38,7 @@ _BOMS = {"utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-16": (codecs
 _NAME_ENCODING = "pass --encoding, such as cp1250 (Central European), cp1251 (Cyrillic), cp932, cp949 or gbk"
 _ACCENTED_WORD = re.compile(rb"[A-Za-z]{0,12}+[\x80-\xff][A-Za-z\x80-\xff]{0,12}")
 _SHOWN_WORDS = 6
+_COMMON_VOICE_HEADER = "client_id\tpath\t"
 _STRAY_QUOTE = re.compile(r'(?:^|\t)(?!"(?:[^"\t]|"")*+"(?:[\t\r\n]|$))"')
 
 Records = Iterator[tuple[str, dict[str, Any]]]
@@ -156,7 +157,7 @@ def _dialect(file: File) -> dict[str, Any]:
         widths = [len(row) for row in islice(filter(None, sample), 20)] or [0]
         return widths[0] > 1, len(set(widths)) == 1, widths[0]
 
-    if next(file.lines(), "").startswith(tool_layouts.COMMON_VOICE_HEADER):
+    if next(file.lines(), "").startswith(_COMMON_VOICE_HEADER):
         return {"delimiter": "\t", "quoting": csv.QUOTE_NONE}
     delimiter = max("\t,;|" if file.path.suffix.lower() == ".tsv" else ",\t;|", key=fit)
     # Many TSV files do not escape quotes. Interpreting them would merge rows.

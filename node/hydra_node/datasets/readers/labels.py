@@ -48,7 +48,7 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKi
         raise InvalidDataError(
             f"the label column {name!r} holds structured annotations, such as spans or boxes",
             expected="a class or a number",
-            remedy="convert it to one of these, or name another column with --label",
+            remedy="name another column with --label, or pass --label-kind category to make each value one class",
         )
     if profile.counts["list"]:
         return "category"

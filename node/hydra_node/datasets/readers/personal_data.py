@@ -196,7 +196,8 @@ def _cards_and_contacts(text: str, heading: str) -> Iterator[PersonalDataMatch]:
 
 @lru_cache(16_384)
 def _kinds_named_by(heading: str) -> list[tuple[PersonalData, re.Pattern[str]]]:
-    return [(kind, value) for kind, names, value in _HEADINGS if headings.matches(names, heading)]
+    names = (heading, heading.rpartition(".")[2])  # a nested field, such as meta.username, has its own name last
+    return [(kind, value) for kind, pattern, value in _HEADINGS if any(headings.matches(pattern, n) for n in names)]
 
 
 def _positions_and_devices(text: str, heading: str) -> Iterator[PersonalData]:

@@ -4,15 +4,14 @@ import math
 import re
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
-from hydra_node.datasets import dates, images
+from hydra_node.datasets import audio, dates, images
 from hydra_node.datasets.columns import DateOrder, Kind
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import conversations
-from hydra_node.datasets.readers.tool_layouts import Recording
+from hydra_node.datasets.readers import conversations, values
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000
@@ -29,9 +28,16 @@ Form = Literal[
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
     "list", "list of several", "array", "nested", "messages", "message fields",
-    "image", "color", "pages", "audio",
+    "image", "color", "pages", "audio", "unread file",
 ]  # fmt: skip
 """What can be observed about a value. One value may have several forms."""
+
+
+class Fault(NamedTuple):
+    """Why a photo or a recording cannot be used, and a remedy, which is empty if it can only be replaced."""
+
+    reason: str
+    remedy: str
 
 
 @dataclass
@@ -60,12 +66,13 @@ class ColumnProfile:
 
     Attributes:
         max_names: `names` stops growing beyond this number of distinct values.
+        keep_silent: Whether a silent recording is no fault.
         counts: Number of values by form, such as "number", "word" or "image".
         first: Location of the first value of each form.
         placeholders: Spellings from `MISSING` that occur.
         sizes: Number of images by `(height, width)`.
         shape: Shape of the first array.
-        corrupt: Locations of unreadable images or recordings, with reasons.
+        faults: Why an image or a recording cannot be used, by the location of its row.
         longest_clip: Length of the longest recording, in samples.
         longest: Length of the longest text or conversation, in UTF-8 bytes.
         most_characters: Length of the longest text or conversation, in characters.
@@ -74,13 +81,14 @@ class ColumnProfile:
     """
 
     max_names: int = MAX_CATEGORIES
+    keep_silent: bool = False
     counts: Counter[Form] = field(default_factory=Counter)
     first: dict[Form, str] = field(default_factory=dict)
     names: set[str] = field(default_factory=set)
     placeholders: set[str] = field(default_factory=set)
     sizes: Counter[tuple[int, int]] = field(default_factory=Counter)
     shape: tuple[int, ...] = ()
-    corrupt: list[str] = field(default_factory=list)
+    faults: dict[str, Fault] = field(default_factory=dict)
     longest_clip: int = 0
     longest: int = 0
     most_characters: int = 0
@@ -97,9 +105,11 @@ class ColumnProfile:
             self._count("list", where)
             if list_length(value) > 1:
                 self._count("list of several", where)
-        if type(value) is str:
+        if isinstance(value, values.UnreadFile) and value:
+            self._count("unread file", where)
+        if isinstance(value, str):
             self._add_scalar(value, where)
-        elif isinstance(value, Recording):
+        elif isinstance(value, values.Recording):
             self._add_recording(value, where)
         elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
             self._add_image(to_image(value), where)
@@ -215,7 +225,7 @@ class ColumnProfile:
         try:
             image = images.decode(data)
         except InvalidDataError as error:
-            self.corrupt.append(f"{where}: {error.what}")
+            self.faults[where] = Fault(error.what, error.remedy)
             return
         self.sizes[image.height, image.width] += 1
         if not self.counts["color"] and len({band.tobytes() for band in image.split()}) > 1:
@@ -223,12 +233,15 @@ class ColumnProfile:
         if image.info["pages"] > 1:
             self._count("pages", where)
 
-    def _add_recording(self, recording: Recording, where: str) -> None:
+    def _add_recording(self, recording: values.Recording, where: str) -> None:
         self._count("audio", where)
         try:
-            self.longest_clip = max(self.longest_clip, len(recording.decode()))
+            clip = recording.decode()
+            if audio.is_silent(clip) and not self.keep_silent:
+                raise InvalidDataError("the recording is silent")
+            self.longest_clip = max(self.longest_clip, len(clip))
         except InvalidDataError as error:
-            self.corrupt.append(": ".join(filter(None, (where, recording.name[-MAX_NAME:], error.what))))
+            self.faults[where] = Fault(f"{recording.name[-MAX_NAME:]}: {error.what}".removeprefix(": "), error.remedy)
 
     def _add_nested(self, value: Any, where: str) -> None:
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):

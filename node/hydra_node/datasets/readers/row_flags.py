@@ -64,7 +64,6 @@ _RULES = {
     FlagScope.UNUSED: _ALWAYS + _IF_UNUSED,
     FlagScope.RESPONSE: _ALWAYS + _IF_UNUSED + _BESIDE_RESPONSES,
 }
-_ANY_FLAG = "|".join(names for names, _ in _RULES[FlagScope.RESPONSE])
 
 
 def objections(name: str, values: Collection[str], scope: FlagScope) -> list[str]:
@@ -95,11 +94,6 @@ def single_values(fields: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield from single_values(value)
         elif isinstance(value, str | int | float):
             yield name, str(value).lower().removesuffix(".0")
-
-
-def is_flag(name: str) -> bool:
-    """Return whether a field of this name can speak against a row."""
-    return headings.matches(_ANY_FLAG, name)
 
 
 def is_rating(name: str, value: str) -> bool:

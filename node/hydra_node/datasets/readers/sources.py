@@ -7,8 +7,8 @@ import os
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Generator, Iterable, Iterator
-from functools import partial
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +18,11 @@ import pyarrow.parquet as pq
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect
-from hydra_node.datasets.readers import ReadOptions, Report, excel, formats, tool_layouts
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats, records
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
 from hydra_node.datasets.readers.frames import Frame, read_split
+from hydra_node.datasets.readers.media import files as media_files
 from hydra_node.system import file_names
 
 
@@ -80,28 +81,22 @@ def _require_hosted(paths: Iterable[str], repository: str) -> None:
             raise ValueError(f"it refers to {path!r}, which is outside the hub")
 
 
-_IMAGES = (".jpg", ".jpeg", ".jfif", ".png", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".heif", ".avif",
-           ".mpo", ".ppm", ".pgm")  # fmt: skip
-_KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(_IMAGES, "image") | {".txt": "text", ".md": "text"}
+_KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(images.SUFFIXES, "image") | {".txt": "text", ".md": "text"}
 _SYSTEM_FILE = re.compile(r"\..*|~\$.*|__MACOSX|Thumbs\.db|desktop\.ini|@eaDir|\$RECYCLE\.BIN|Icon\r", re.I)
 _DOCUMENTATION = re.compile(r"(readme|licen[cs]e|dataset_infos?|dataset_dict|state)\.(md|txt|json)", re.I)
 _SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev|eval)(?:ing|id|idation|uation)?(?![a-z])", re.I)
 _METADATA = re.compile(r"(metadata|labels|train|test)\.(csv|tsv|jsonl|parquet|xlsx)", re.I)
 _HUB_NAME = re.compile(r"\w[\w.-]*/[\w.-]+(:[\w.-]+)?")
-_PATH_COLUMNS = ("file_name", "filename", "file", "image", "image_path", "path")
-_NAME_COLUMNS = ("id", "img", "Image", "image_id", "image_name", "img_path", "filepath", "file_path", "photo")
-"""Columns that hold image paths only if the source has images."""
-_AUDIO_PATH_COLUMNS = (*_PATH_COLUMNS, "audio", "audio_path", "audio_filepath")
-"""Columns in which a recording's path must exist. In any other, it may be a mere text."""
+_COMMON_VOICE_SPLITS = ("train.tsv", "dev.tsv", "test.tsv")
+_HEAD_ROWS = 20  # by which the layout of a table is judged
 
 
 def open_source(name: str | Frame, options: ReadOptions, scratch: Path, report: Report) -> "Source":
     """Find and unpack the files of a path or hub dataset, using the folder `scratch`. Raises InvalidDataError."""
     extractor = Extractor(scratch)
-    context = SourceContext(report, options.encoding, options.sheet)
     if isinstance(name, Frame):
-        in_memory = _FrameSource(name, context, extractor)
-        in_memory.find_files(options.split, options)
+        in_memory = _FrameSource(name, options, extractor, report)
+        in_memory.find_files(options.split)
         return in_memory
     if not name:  # a script's unset variable would publish the current folder
         raise InvalidDataError("the data is ''", expected="a name")
@@ -116,62 +111,52 @@ def open_source(name: str | Frame, options: ReadOptions, scratch: Path, report: 
             split = ""
         if path.is_file() and format_of(path) in ARCHIVES:
             path = extractor.extract(path)
-        source = Source(name, path, context, extractor)
-        source.find_files(split, options)
+        source = Source(name, path, options, extractor, report)
+        source.find_files(split)
     return source
 
 
 class Source:
     """The untyped records of a file or folder, which can be iterated repeatedly. Paths are relative to its root."""
 
-    _MEDIA_FOLDER = "the data's folder"
-
-    def __init__(self, name: str, path: Path, context: SourceContext, extractor: Extractor) -> None:
+    def __init__(self, name: str, path: Path, options: ReadOptions, extractor: Extractor, report: Report) -> None:
         self.name = name
-        self.context = context
+        self.context = SourceContext(report, options.encoding, options.sheet)
+        self._options = options
         self._extractor = extractor
         self._path = path
         self._is_folder = path.is_dir()
         self._root = (path if self._is_folder else path.parent).resolve()
         self._files: dict[Path, File] = {}
-        self._unlisted: set[Path] = set()  # the media beside a table to which no row has referred so far
-        self._media = "images"
+        self._media = media_files.MediaFiles(self._root, options, extractor.scratch, report)
         self._passes: list[Generator[Any]] = []
 
-    def find_files(self, split: str, options: ReadOptions) -> None:
-        """Choose the files to read, and the columns that may refer to images."""
+    def find_files(self, split: str) -> None:
+        """Choose the files to read."""
         found = list(self._walk(Path())) if self._is_folder else [Path(self._path.name)]
         paths = self._select_split(self._select_kind(found, split), split)
         self._report_files(paths)
         self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
         self._files = {path: self._open(path) for path in paths}
-        self._find_image_columns(options)
-
-    def _find_image_columns(self, options: ReadOptions) -> None:
-        names = Counter(each.name for each in self._unlisted)
-        self._by_name = {each.name: self._root / each for each in self._unlisted if names[each.name] == 1}
-        usual = _PATH_COLUMNS + _NAME_COLUMNS if self._unlisted else _PATH_COLUMNS
-        self._plain_columns = {*options.drop, options.text, options.label}
-        self._path_columns = {*usual, options.image} - self._plain_columns
 
     def unused_option(self) -> InvalidDataError | None:
         """Return the error for an option that applies to none of the files, if there is one."""
         suffixes = set(map(format_of, self._files))
-        if self.context.encoding and suffixes <= {*_IMAGES, *excel.SUFFIXES, ".parquet", ".npz"}:
+        if self.context.encoding and suffixes <= {*images.SUFFIXES, *excel.SUFFIXES, ".parquet", ".npz"}:
             return no_effect("--encoding", "local text files")
         if self.context.sheet and suffixes.isdisjoint(excel.SUFFIXES):
             return no_effect("--sheet", "Excel files")
         return None
 
     def __iter__(self) -> Records:
-        records = self._records()
-        self._passes.append(records)
-        return records
+        rows = self._records()
+        self._passes.append(rows)
+        return rows
 
     def close(self) -> None:
         """Close the files of passes that were not read to the end. Until then, Windows could not delete them."""
-        for records in self._passes:
-            records.close()
+        for rows in self._passes:
+            rows.close()
 
     def _records(self) -> Generator[tuple[str, dict[str, Any]]]:
         labeled_texts = len(set(self._labels.values()) - {None}) > 1
@@ -179,19 +164,34 @@ class Source:
             label = {"label": self._labels[path]} if self._labels else {}
             with reading(file.name):
                 if self._kind == "image":
-                    yield file.name, {"image": _read_bytes(file.path), **label}
+                    yield file.name, {"image": media_files.read_image(file.path), **label}
                 elif self._kind == "table":
-                    yield from self._with_media(TABLES[format_of(path)](file), path)
+                    yield from self._plain_rows(TABLES[format_of(path)](file), path.parent)
                 elif labeled_texts:
                     yield file.name, {"text": _read_bytes(file.path).decode(file.encoding), **label}
                 else:
                     yield from formats.read_text(file)
-        self._leave_out(self._unlisted, f"{self._media} that no row refers to")
+        self._leave_out(set(self._media.found) - self._media.listed, "media that no row refers to")
+
+    def _plain_rows(self, written: Records, folder: Path) -> Records:
+        """Return the rows of a table in `folder` flat, without further headers, and with the files that they name."""
+        options = self._options
+        named = (*options.drop, *options.prompt.split(","), options.completion, options.messages)
+        whole = column_roles.WHOLE_COLUMNS.union(map(str.lower, named))
+        flat = ((where, records.flatten(record, whole)) for where, record in written)
+        first = list(islice(flat, _HEAD_ROWS))
+        head = [record for _, record in first]
+        if not head:
+            return flat
+        headers = records.count_further_headers(head)
+        for where, _ in first[:headers]:
+            self.context.report(f"left out {where}, which describes the columns")
+        return self._media.attach(chain(first[headers:], flat), head[headers:], folder)
 
     def _report_files(self, paths: list[Path]) -> None:
         if self._is_folder and self._kind == "table":
             self.context.report(f"reading {len(paths):,} table(s): {abbreviate(list(map(_shown, paths)))}")
-        targets = ((self._root / path).resolve() for path in (*paths, *self._unlisted))
+        targets = ((self._root / path).resolve() for path in (*paths, *self._media.found))
         outside = [str(each) for each in targets if not each.is_relative_to(self._root)]
         if outside:
             self.context.report(
@@ -212,30 +212,22 @@ class Source:
     def _select_kind(self, paths: list[Path], split: str) -> list[Path]:
         """Keep the files of the prevailing kind, or the tables that describe them."""
         groups: dict[str, list[Path]] = {"table": [], "image": [], "text": []}
-        photos = {name for path in paths if format_of(path) in _IMAGES for name in (path.name, path.stem)}
+        photos = {name for path in paths if format_of(path) in images.SUFFIXES for name in (path.name, path.stem)}
         for path in paths:
             sidecar = format_of(path) in (".json", ".txt") and not photos.isdisjoint((path.stem, Path(path.stem).stem))
             if format_of(path) in _KINDS and not (sidecar or (self._is_folder and _DOCUMENTATION.fullmatch(path.name))):
                 groups[_KINDS[format_of(path)]].append(path)
         self._kind = max(groups, key=lambda kind: len(groups[kind]))
-        metadata = [path for path in groups["table"] if _METADATA.match(path.name)]
-        media = groups["image"]
-        sounds = [path for path in paths if tool_layouts.names_recording(path.name)]
+        sounds = [path for path in paths if path.suffix.lower() in audio.SUFFIXES]
         # A phone may store a video beside each photo, and a few stray recordings do not make a folder one of speech.
-        is_speech = len(sounds) > len(media) and 3 * len(sounds) > len(groups["text"])
-        if is_speech and groups["table"]:
+        is_speech = len(sounds) > len(groups["image"]) and 3 * len(sounds) > len(groups["text"])
+        media = sounds if is_speech else groups["image"]
+        if is_speech:
             self._kind = "table"
-            self._media = "recordings"
-            media = sounds
-            groups["table"] = tool_layouts.speech_tables(self._root, groups["table"], split)
-        elif is_speech and not media:
-            raise InvalidDataError(
-                f"{self.name} has recordings, but no table of the speech in them",
-                remedy="put them into a folder with a metadata.csv that has the columns file_name and text",
-            )
-        elif metadata and media:
+            groups["table"] = self._speech_tables(groups["table"], sounds, split)
+        elif media and (tables := self._photo_tables(groups["table"], media)):
             self._kind = "table"
-            groups["table"] = metadata
+            groups["table"] = tables
         chosen = groups[self._kind]
         if not chosen and any(format_of(path) in (".xls", ".xlsb", ".ods", ".numbers") for path in paths):
             raise InvalidDataError(
@@ -245,10 +237,56 @@ class Source:
             raise InvalidDataError(
                 f"{self.name} has no data in a supported format", expected=f"{', '.join(TABLES)}, .txt or images"
             )
-        self._unlisted = set(media if self._kind == "table" else ())
-        reason = "not a chosen list of recordings" if media is sounds else f"not {self._kind} data"
-        self._leave_out(set(paths) - set(chosen) - self._unlisted, reason)
+        self._media.found = media if self._kind == "table" else ()
+        others = set(paths).difference(chosen, self._media.found)
+        unknown = {path.suffix.lower() for path in others if format_of(path) not in _KINDS}
+        self._media.suffixes += tuple(each for each in unknown if each[1:2].isalpha())  # or 3.1 might name a file
+        self._leave_out(others, "not a chosen list of recordings" if is_speech else f"not {self._kind} data")
         return chosen
+
+    def _speech_tables(self, tables: list[Path], sounds: Sequence[Path], split: str) -> list[Path]:
+        """Return the tables that list each usable recording once.
+
+        In Hugging Face's layout, a metadata.csv names each file. A release of Common Voice has about ten tables, some
+        of which overlap, list rejected clips, or list no clips at all.
+        """
+        listing = [path for path in tables if self._names_files(path, sounds)]
+        validated = [path for path in listing if path.name == "validated.tsv"]
+        splits = [path for path in listing if path.name in _COMMON_VOICE_SPLITS]
+        # The splits omit repeated sentences, and the releases for small languages may have no training split at all.
+        has_training_split = any(path.stem == "train" for path in splits)
+        if validated and (split == "all" or not (split or has_training_split)):
+            return validated
+        if not listing and (len(sounds) > 1 or not tables):
+            raise InvalidDataError(
+                f"{self.name} has recordings, but no table that names them beside the speech in them",
+                remedy="add a metadata.csv with the columns file_name and text, or name a table to train on it alone",
+            )
+        metadata = [path for path in listing if path.name.lower().startswith("metadata.")]
+        return metadata or splits or validated or listing or tables
+
+    def _photo_tables(self, tables: list[Path], photos: list[Path]) -> list[Path]:
+        """Return the tables that describe a folder's photos, if there are any."""
+        metadata = [path for path in tables if _METADATA.match(path.name)]
+        listing = metadata or [path for path in tables if self._kind != "table" and self._names_files(path, photos)]
+        has_class_folders = len(set(_folder_labels(photos, lambda _: None).values())) > 1
+        if listing and has_class_folders and not (metadata or self._options.label or self._options.image):
+            raise InvalidDataError(
+                f"{self.name}: cannot tell whether the folders or {_shown(listing[0])} give the photos their labels",
+                remedy="pass --label with a column of that table, or move the table elsewhere to use the folders",
+            )
+        return listing
+
+    def _names_files(self, table: Path, files: Sequence[Path]) -> bool:
+        """Return whether the rows of a table name some of the `files`."""
+        try:
+            with reading(table.name):
+                rows = (records.flatten(record, ()) for _, record in TABLES[format_of(table)](self._open(table)))
+                head = list(islice(rows, _HEAD_ROWS))
+                return bool(media_files.find_bare_names(head, files)) or media_files.has_suffixes(chain(head, rows))
+        except InvalidDataError:
+            # A table that should be read will raise its error then. A JSON file may well be no table at all.
+            return format_of(table) != ".json"
 
     def _select_split(self, paths: list[Path], split: str) -> list[Path]:
         by_name = self._kind == "table" or (self._kind == "text" and len(paths) <= 3)
@@ -276,69 +314,6 @@ class Source:
                 self._extractor.charge(excel.unpacked_bytes(plain))
         return File(plain, name, self.context)
 
-    def _with_media(self, records: Records, table: Path) -> Records:
-        for where, record in records:
-            for column in self._path_columns.intersection(record):
-                record[column] = self._load_image(record[column], table, f"{where}, column {column!r}")
-            yield where, self._with_recordings(record, table, where)
-
-    def _with_recordings(self, record: dict[str, Any], table: Path, where: str) -> dict[str, Any]:
-        """Return a record in which sound, or a path to it that is relative to `table`, has become a `Recording`."""
-        if embedded := tool_layouts.embedded_recordings(record):
-            return record | embedded  # any path beside it is one on its author's machine
-        for column, cell in list(record.items()):
-            if column in self._plain_columns or not tool_layouts.names_recording(cell):
-                continue
-            path = self._find_file(cell, table.parent, table.parent / tool_layouts.CLIPS_FOLDER)
-            if path:
-                record[column] = tool_layouts.Recording(partial(audio.decode, _read_bytes(path)), cell)
-                if column in _AUDIO_PATH_COLUMNS and tool_layouts.AUDIO_COLUMN not in record:
-                    record[tool_layouts.AUDIO_COLUMN] = record.pop(column)
-                if not path.resolve().is_relative_to(self._root):
-                    self.context.report(f"reading linked audio from outside the folder, in {path.resolve().parent}")
-            elif column in _AUDIO_PATH_COLUMNS:
-                raise InvalidDataError(
-                    f"{where}, column {column!r}: there is no recording {cell!r} in {self._MEDIA_FOLDER}",
-                    remedy="fix the path or --drop the column",
-                )
-        return record
-
-    def _find_file(self, cell: str, *folders: Path) -> Path | None:
-        """Return the file within the source that a cell names, relative to one of `folders`, and count it as listed."""
-        written = Path(cell.replace("\\", "/"))
-        if not written.anchor:
-            written = Path(*map(file_names.stored, written.parts))
-        spellings: list[Path] = []
-        for folder in folders:
-            name = os.path.normpath(self._root / folder / written)
-            spellings += map(Path, (name, unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)))
-        inside = (each for each in spellings if each.is_relative_to(self._root))
-        # Unlike `Path.is_file`, this does not fail on a text that is too long to be a name.
-        path = next(filter(os.path.isfile, inside), None) or self._by_name.get(file_names.stored(cell))
-        if path:
-            self._unlisted.discard(path.relative_to(self._root))
-        return path
-
-    def _load_image(self, value: Any, table: Path, where: str) -> Any:
-        """Replace an image path, which is relative to `table`, with the file's contents."""
-        if not (isinstance(value, str) and value.lower().endswith(_IMAGES)) or "://" in value:
-            return value
-        path = self._find_file(value, table.parent)
-        if path is None:
-            raise InvalidDataError(
-                f"{where}: there is no image {value!r} in {self._MEDIA_FOLDER}",
-                remedy="fix the path or --drop the column",
-            )
-        data = _read_bytes(path)
-        target = path.resolve()
-        if not target.is_relative_to(self._root):
-            self.context.report(f"reading linked images from outside the folder, in {target.parent}")
-            try:
-                images.decode(data)
-            except InvalidDataError as error:  # it could be any private file
-                raise InvalidDataError(f"{where}: {value!r} links to {target}: {error.what}") from error
-        return data
-
     def _leave_out(self, paths: Iterable[Path], reason: str) -> None:
         names = sorted(map(_shown, paths))
         if names:
@@ -348,15 +323,12 @@ class Source:
 class _FrameSource(Source):
     """The records of data in memory, which counts as a table in the current directory."""
 
-    _MEDIA_FOLDER = "the current directory"
-
-    def __init__(self, frame: Frame, context: SourceContext, extractor: Extractor) -> None:
-        super().__init__(frame.name, Path(), context, extractor)
+    def __init__(self, frame: Frame, options: ReadOptions, extractor: Extractor, report: Report) -> None:
+        super().__init__(frame.name, Path(), options, extractor, report)
         self._splits = frame.splits
 
-    def find_files(self, split: str, options: ReadOptions) -> None:
-        """Choose the splits to read, and the columns that may refer to images."""
-        self._find_image_columns(options)
+    def find_files(self, split: str) -> None:
+        """Choose the splits to read."""
         if split == "all" or (not split and len(self._splits) == 1):
             return
         wanted = split or "train"
@@ -371,7 +343,7 @@ class _FrameSource(Source):
             name = f"{self.name}, split {split!r}" if split else self.name
             self.context.declare_classes(table.schema)
             with reading(name):
-                yield from self._with_media(read_split(table, name), Path())
+                yield from self._plain_rows(read_split(table, name), Path())
 
 
 def _shown(path: Path) -> str:

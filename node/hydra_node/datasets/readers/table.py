@@ -1,13 +1,14 @@
 """Typed reading in two streaming passes: one infers the columns from every value, and one converts the rows."""
 
 import math
+import random
 import re
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import cache, cached_property, partial
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -22,17 +23,16 @@ from hydra_node.datasets.readers import (
     ReadOptions,
     Report,
     bookkeeping,
+    column_checks,
     column_roles,
-    doubts,
     geotags,
     labels,
     personal_data,
-    tool_layouts,
     values,
 )
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.frames import Frame
-from hydra_node.datasets.readers.profile import ColumnProfile, Form
+from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault, Form
 from hydra_node.datasets.readers.screening import PersonalDataScan
 from hydra_node.datasets.readers.sources import Source, open_source
 from hydra_node.system import filesystem
@@ -41,6 +41,10 @@ MAX_IMAGE_SIDE = 128
 """Limit on the default size of images for campaigns and built-in models. Datasets keep the original files."""
 _PROGRESS_SECONDS = 10
 _SHOWN = 30
+_SAMPLE_ROWS = 2000
+_FEW_NUMBERS = 20  # a column with more different numbers holds measurements, not codes
+_MAX_UNUSABLE_SHARE = 0.1
+_NO_LABEL_CODE = re.compile(r"-\d+|9{2,}")
 _NOTES: dict[Form, str] = {
     "pages": "have several pages or frames, of which only the first is used",
     "message fields": "have message fields that chat templates do not know, which are left out",
@@ -65,7 +69,7 @@ def open_table(
     """
     if not isinstance(source, Frame):
         source = str(source)
-    with filesystem.scratch_folder("hydra-data-") as scratch:
+    with filesystem.scratch_folder("hydra-data-", filesystem.folder_on_disk()) as scratch:
         # Both passes make the same observations. The cache reports each only once.
         opened = open_source(source, options, scratch.resolve(), cache(report))
         with closing(opened):
@@ -91,27 +95,25 @@ class Table:
         self.profiles: dict[str, ColumnProfile] = {}
         self._all_profiles: dict[str, ColumnProfile] = {}  # with empty ones for the dropped columns
         self._skipped: Counter[tuple[str, str]] = Counter()  # the rows of each column and value in `skip_rows`
-        self._listed_labels: set[str] = set()  # the columns in which a label may be alone in a list
         self.count = 0
         self._publishes = publishes
-        self._screening = PersonalDataScan() if publishes else None  # None once there is nothing left to decide
-        self._left_out: set[int] = set()
-        self._answer_columns: Sequence[str] = ()
+        self._screening: PersonalDataScan | None = None  # None if there is nothing left to decide
+        self._left_out: set[int] = set()  # the numbers of rows among `_plain_records`
         self._located_photos = 0
         self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
 
     def scan(self) -> None:
         """Make the first pass, which counts the rows and profiles the columns."""
         omitted = set(self.options.drop).difference(self.options.keep)
-        for row, (where, record) in enumerate(self._records("scanned")):
+        self._screening = PersonalDataScan() if self._publishes else None
+        for row, where, record in self._records("scanned"):
             for name, value in record.items():
                 if name not in self.profiles:
                     if len(self.profiles) == MAX_COLUMNS:
                         raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
                     if name.encode(errors="replace").decode() != name:
                         raise _invalid(where, name, "the name is not valid Unicode")
-                    may_be_label = name.lower() in self._label_names
-                    self.profiles[name] = ColumnProfile(MAX_CLASSES) if may_be_label else ColumnProfile()
+                    self.profiles[name] = self._new_profile(name)
                 if name not in omitted:
                     self._observe(row, where, name, value)
         if not self.count:
@@ -132,25 +134,28 @@ class Table:
         Raises:
             InvalidDataError: No row has an answer.
         """
-        total = self.count
-        self._answer_columns = asked
-        answered = sum(1 for _ in self._plain_records())
-        if not answered:
+        blank = [row for row, _, record in self._records("read") if all(_is_blank(record.get(n)) for n in asked)]
+        if len(blank) == self.count:
             raise InvalidDataError(f"{self.name} has no answers", remedy=f"fill in {abbreviate(asked)}, and save it")
-        if answered < total:
-            self.report(f"left out {total - answered:,} row(s) without an answer")
-            self._screening = PersonalDataScan() if self._publishes else None  # it knows rows by their number
-            self.profiles = {}
-            self.count = 0
-            self.scan()
+        if blank:
+            self.report(f"left out {len(blank):,} row(s) without an answer")
+            self._leave_out(blank)
         self.profiles = {name: each for name, each in self.profiles.items() if name not in shown}
 
-    def screen(self, published: Collection[str], optional: Collection[str] = ()) -> None:
-        """Apply `options.personal_data` to the columns that will be published, of which some may be `optional`.
+    def screen(self, published: Mapping[str, Column]) -> None:
+        """Leave out the rows whose files are unusable, and apply `options.personal_data`, for the columns to be read.
 
         Raises:
-            InvalidDataError: They have personal data, and the user has chosen neither to skip nor to keep it.
+            InvalidDataError: Many files are unusable, or the columns have personal data, and the user has not said
+                what to do about that.
         """
+        self._screen_personal_data(published)
+        label = next((name for name, each in published.items() if each.role == "label" and each.kind == "category"), "")
+        for name, column in published.items():
+            if column.kind in ("image", "audio"):
+                self._leave_out_unusable(name, column, label)
+
+    def _screen_personal_data(self, published: Collection[str]) -> None:
         if self._publishes and self.options.personal_data != "keep":
             _refuse_personal_names(published)
         found = self._screening.rows(published) if self._screening else set()
@@ -163,19 +168,65 @@ class Table:
         if self.options.personal_data != "skip" or len(found) == self.count:
             affected = [name for name in published if self._screening.rows([name])]
             remedy = "remove it, "
-            if set(affected).issubset(optional):
+            if set(affected).issubset(self._optional):
                 remedy += f"pass {spell_option('--drop', *affected)} to leave those columns out, "
             if len(found) < self.count:
                 remedy += "pass --personal-data skip to leave those rows out, "
             remedy += "or pass --personal-data keep to publish it for good"
             raise InvalidDataError(f"stopped before publishing {summary}", remedy=remedy)
         self.report(f"left out {summary}")
-        # The names of categories and the means of numbers are published too, so they must forget those rows.
+        self._leave_out(found)
         self._screening = None
-        self._left_out = found
-        self.profiles = {name: ColumnProfile(each.max_names) for name, each in self.profiles.items()}
+
+    def _leave_out_unusable(self, name: str, column: Column, label: str) -> None:
+        """Leave out and name the rows whose photo or recording in column `name` cannot be used.
+
+        Raises:
+            InvalidDataError: They are many, or are all that a class in the column `label` has.
+        """
+        faults = self._find_faults(name, column)
+        if not faults:
+            return
+        total = self.count
+        listed = "; ".join(each.reason for each in islice(faults.values(), _SHOWN))
+        summary = f"{len(faults):,} of {total:,} row(s) with an unusable file in column {name!r}: {listed}"
+        remedy = next(iter(faults.values())).remedy or "replace them"
+        if len(faults) == total:
+            raise InvalidDataError(f"{self.name} has {summary}", remedy=remedy)
+        classes = self.profiles[label].names if label else set()
+        self._leave_out(faults)
+        lost = sorted(classes - self.profiles[label].names) if label else []
+        if lost:
+            summary += f"; no row is left of the class {abbreviate(lost)}"
+        if (lost or len(faults) > max(1, _MAX_UNUSABLE_SHARE * total)) and not self.options.skip_unusable:
+            remedy += ", or pass --skip-unusable to leave those rows out"
+            raise InvalidDataError(f"{self.name} has {summary}", remedy=remedy)
+        self.report(f"left out {summary}")
+
+    def _find_faults(self, name: str, column: Column) -> dict[int, Fault]:
+        """Return what is wrong with the files in a column, by the number of the row. Each reason has its location."""
+        profile = self.profiles[name]
+        is_complete = profile.counts["audio"] + profile.counts["image"] == self.count
+        faults = {}
+        for row, where, record in () if is_complete and not profile.faults else self._records("checked"):
+            cell = record.get(name) or ""
+            if fault := profile.faults.get(where):
+                faults[row] = Fault(f"{where}: {fault.reason}", fault.remedy)
+            elif isinstance(cell, str) and (cell or column.role != "unused"):
+                reason = f"{where}: there is no {column.kind} file {cell[-values.MAX_NAME :]!r} that can be read"
+                faults[row] = Fault(reason, column_roles.FIND_FILES)
+        return faults
+
+    def _leave_out(self, rows: Iterable[int]) -> None:
+        """Scan again without some rows. The names of categories and the means of numbers must forget them too."""
+        self._left_out.update(rows)
+        self.profiles = {name: self._new_profile(name) for name in self.profiles}
         self.count = 0
         self.scan()
+
+    def _new_profile(self, name: str) -> ColumnProfile:
+        may_be_label = name.lower() in self._label_names
+        return ColumnProfile(MAX_CLASSES if may_be_label else MAX_CATEGORIES, self.options.keep_silent)
 
     def infer_columns(
         self, *, keep_unused: bool, groups: Mapping[str, Kind] = MappingProxyType({})
@@ -189,23 +240,21 @@ class Table:
         readable = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
         column_roles.require_columns([*self.options.drop, *self.options.use], self._all_profiles)
         self._require_skipped_rows()
-        # Dropped columns count here, because one of them may be what shows which tool wrote the others.
         omitted = bookkeeping.find(self._all_profiles).difference(self.options.use)
         try:
             assigned = column_roles.assign(readable, self.options, self._source.context.names, omitted)
             column_roles.reject_unused_options(self.options, assigned)
-            if flagged := doubts.find_flags(readable, assigned, self.options):
+            if flagged := column_checks.find_flags(readable, assigned, self.options):
                 raise flagged
-            doubts.check_guess(readable, assigned, self.options, omitted)
+            column_checks.check_guess(readable, assigned, self.options, omitted)
+            self._check_leaks(assigned)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
         keep = self._kept_names(kind for kind, _ in assigned.values())
-        kept = [name for name in self.profiles if keep_unused or name in keep or name in groups]
         tabular = {
             name for name, (kind, role) in assigned.items() if kind in ("number", "category") and role == "input"
         }
         self._optional = tabular.union(readable.keys() - assigned.keys()).difference(self.options.keep)
-        self.screen(dict.fromkeys([*kept, *assigned]), self._optional)
         unread = [name for name in readable if name in omitted and name not in assigned]
         if tabular and unread:
             self.report(f"  bookkeeping, which is no input unless you pass --use COLUMN: {abbreviate(unread, _SHOWN)}")
@@ -216,6 +265,7 @@ class Table:
                 assigned.setdefault(name, (_unused_kind(profile), "unused"))
             elif name not in assigned:
                 self.report(f"  {name!r}: not used for training, left out")
+        self.screen({name: Column(name, kind, role) for name, (kind, role) in assigned.items()})
         columns = {name: self._column(name, kind, role) for name, (kind, role) in assigned.items()}
         plain = [column for column in columns.values() if column.kind == "number" and not column.missing]
         hidden = {column.name for column in plain[_SHOWN:]}
@@ -223,15 +273,43 @@ class Table:
             self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
         return columns
 
+    def _check_leaks(self, roles: column_roles.Roles) -> None:
+        """Refuse an input of a table that gives the class away, unless it is the only input or `--use` names it."""
+        inputs = [name for name, (kind, role) in roles.items() if role == "input" and kind in ("number", "category")]
+        coded = [
+            name for name in inputs if roles[name][0] == "category" or len(self.profiles[name].names) <= _FEW_NUMBERS
+        ]
+        undecided = [name for name in coded if name not in self.options.use]
+        label = next((name for name, each in roles.items() if each == ("category", "label")), None)
+        if label and undecided and len(inputs) > 1:
+            cells = self._sample([label, *undecided])
+            column_checks.check_leaks(labels=cells.pop(label), cells=cells)
+
+    def _sample(self, names: Sequence[str]) -> dict[str, list[str]]:
+        """Return the values of some columns in up to about `_SAMPLE_ROWS` rows from all over the source."""
+        # Every n-th row would miss the classes of a file in which they take turns.
+        chosen = set(random.Random(0).sample(range(self.count), min(self.count, _SAMPLE_ROWS)))
+        rows = (record for index, (_, _, record) in enumerate(self._records("sampled")) if index in chosen)
+        cells = [[values.to_name(record.get(name)) for name in names] for record in rows]
+        return {name: [row[index] for row in cells] for index, name in enumerate(names)}
+
     def _kept_names(self, kinds: Iterable[Kind]) -> list[str]:
         """Return the columns to store although training does not read them, given the `kinds` that it does read."""
         has_speakers = self.options.keep_speakers and "audio" in kinds
         return [*self.options.keep, *audio.speaker_columns(self.profiles if has_speakers else ())]
 
     def find_groups(self) -> list[str]:
-        """Return the columns whose values repeat as the names of groups do, such as a dialect or a speaker's number."""
-        ignored = {*bookkeeping.find(self._all_profiles), *self.options.skipped_values()}
-        return [name for name, profile in self.profiles.items() if name not in ignored and profile.has_groups]
+        """Return the columns whose values repeat as the names of groups do, such as a dialect or a speaker's number.
+
+        Beside recordings, only the columns that describe a speaker count, because each speaker is asked for them.
+        """
+        doubtful = set(bookkeeping.suspect(self._all_profiles)).difference(self.options.use)
+        ignored = {*bookkeeping.find(self._all_profiles), *doubtful, *self.options.skipped_values()}
+        groups = [name for name, profile in self.profiles.items() if name not in ignored and profile.has_groups]
+        if any(profile.kind == "audio" for profile in self.profiles.values()):
+            traits = column_checks.find_speaker_traits(self._sample(groups))
+            return [name for name in groups if name in traits]
+        return groups
 
     def columns_like(self, wanted: Sequence[Column]) -> dict[str, Column]:
         """Return the columns of other data, keyed by their names here, instead of inferring them.
@@ -263,7 +341,7 @@ class Table:
         """Raise InvalidDataError for a flag beside the `columns` of other data. In a test set, only warn of it."""
         roles = {name: (column.kind, column.role) for name, column in columns.items()}
         others = {name: profile for name, profile in self.profiles.items() if name not in columns}
-        if flagged := doubts.find_flags(others, roles, self.options):
+        if flagged := column_checks.find_flags(others, roles, self.options):
             if self._publishes:
                 raise InvalidDataError(f"{self.name}: {flagged.what}", remedy="remove those rows, or that column")
             self.report(f"WARNING: {self.name}: {flagged.what}")
@@ -287,7 +365,7 @@ class Table:
             self._check(name, column)
         converters = {name: values.converter(self._as_written(name, column)) for name, column in columns.items()}
         skipped = 0
-        for where, record in self._records("converted"):
+        for _, where, record in self._records("converted"):
             row = {}
             try:
                 for name, column in columns.items():
@@ -370,15 +448,15 @@ class Table:
             return self._without_position(cell)
         if cell is None and name in record and column.kind == "text" and column.role != "unused":
             return ""  # exporters write an empty text as null
-        return values.without_list(cell) if name in self._listed_labels else cell
+        return cell
 
-    def _records(self, action: str) -> Records:
-        """Make one pass over the source, reporting its progress."""
+    def _records(self, action: str) -> Iterator[tuple[int, str, dict[str, Any]]]:
+        """Make one pass over the source, reporting its progress. Yield each row's number, location and record."""
         reported = time.monotonic()
         count = 0
-        kept = (each for row, each in enumerate(self._plain_records()) if row not in self._left_out)
-        for count, (where, record) in enumerate(kept, 1):
-            yield where, record
+        kept = (each for each in enumerate(self._plain_records()) if each[0] not in self._left_out)
+        for count, (row, (where, record)) in enumerate(kept, 1):
+            yield row, where, record
             if time.monotonic() - reported > _PROGRESS_SECONDS:
                 self.report(f"{action} {count:,} rows")
                 reported = time.monotonic()
@@ -393,23 +471,20 @@ class Table:
         return {self.options.label.lower(), *usual} - {self.options.completion.lower()}
 
     def _plain_records(self) -> Records:
-        """Yield the records that `options.skip_rows` leaves, unwrapped."""
+        """Yield the records that `options.skip_rows` leaves."""
         skipped = [(name, value) for name, each in self.options.skipped_values().items() for value in sorted(each)]
         self._skipped = Counter(dict.fromkeys(skipped, 0))
+        # Annotation tools write a single class as a list of one. But a target may be a text that looks like that.
+        listed = self._label_names - ({"target"} - {self.options.label.lower()})
         for where, written in self._source:
-            if tool_layouts.is_further_header(written):
-                self.report(f"left out {where}, which describes the columns")
-                continue
             try:
-                record = tool_layouts.flatten(written, self._label_names)
-            except (ValueError, RecursionError) as error:
+                record = written | {n: values.without_list(written[n]) for n in written if n.lower() in listed}
+            except ValueError as error:
                 raise InvalidDataError(f"{where}: {error}") from error
             if reasons := [(name, value) for name, value in skipped if values.to_name(record.get(name)) == value]:
                 self._skipped.update(reasons)
-                continue
-            if self._answer_columns and all(_is_blank(record.get(name)) for name in self._answer_columns):
-                continue
-            yield where, record
+            else:
+                yield where, record
 
     def _require_skipped_rows(self) -> None:
         """A mistyped value would count as a decision about its flag, and the flagged rows would be trained on."""
@@ -417,33 +492,13 @@ class Table:
             if not count:
                 raise no_effect("--skip-rows", f"row whose {name!r} is {value!r}")
 
-    def _unwrap_labels(self, name: str) -> None:
-        """Profile a label column again if its labels are in lists, which is how doccano writes a single class."""
-        if not self.profiles[name].counts["list"]:
-            return
-        labels.refuse_lists(name, self.profiles[name])
-        self._listed_labels.add(name)
-        profile = self.profiles[name] = ColumnProfile(MAX_CLASSES)
-        for where, record in self._records("scanned the labels of"):
-            try:
-                profile.add(values.without_list(record.get(name)), where)
-            except (ValueError, TypeError, RecursionError) as error:
-                raise _invalid(where, name, error) from error
-
     def _check(self, name: str, column: Column) -> None:
         """Reject problems that only the entire column reveals."""
         if column.role == "label":
-            self._unwrap_labels(name)  # a campaign's columns arrive without this scan
-        corrupt = self.profiles[name].corrupt
+            labels.refuse_lists(name, self.profiles[name])  # a campaign's columns arrive without this check
         first = self.profiles[name].first
         if self._publishes and column.kind == "audio":
             self.report(f"WARNING: {audio.VOICE_WARNING}")
-        if corrupt and column.kind in ("image", "audio"):
-            files = "image(s)" if column.kind == "image" else "recording(s)"
-            raise InvalidDataError(
-                f"{len(corrupt):,} unreadable {files} in column {name!r}: {'; '.join(corrupt[:_SHOWN])}",
-                remedy="remove or replace them",
-            )
         if column.kind == "number":
             self._check_separators(name)
         if column.kind in ("text", "category") and column.role not in ("unused", "tools"):
@@ -466,7 +521,7 @@ class Table:
 
     def _column(self, name: str, kind: Kind, role: Role) -> Column:
         if role == "label":
-            self._unwrap_labels(name)
+            labels.refuse_lists(name, self.profiles[name])
         profile = self.profiles[name]
         scale = self.options.scale
         column = partial(Column, name, kind, role)
@@ -597,6 +652,10 @@ def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]
     placeholders = sorted(values.MISSING.intersection(column.names))
     if placeholders and column.role == "label":
         yield f"WARNING: read as classes, not as missing labels: {abbreviate(placeholders)}"
+    codes = [name for name in column.names if _NO_LABEL_CODE.fullmatch(name)]
+    if len(codes) == 1 and len(column.names) > 2 and column.role == "label":
+        skip = spell_option("--skip-rows", f"{column.name}={codes[0]}")
+        yield f"WARNING: {codes[0]} is read as a class; if it stands for a missing label, pass {skip}"
 
 
 def _natural_order(name: str) -> tuple[list[Any], str]:

@@ -4,8 +4,10 @@ import ast
 import json
 import math
 import re
+import unicodedata
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any
 
@@ -15,7 +17,6 @@ from numpy.typing import NDArray
 from hydra_node.datasets import audio, dates, unicode
 from hydra_node.datasets.columns import Column, DateOrder, abbreviate
 from hydra_node.datasets.readers.conversations import to_messages, to_tools
-from hydra_node.datasets.readers.tool_layouts import Recording
 
 SINGLE_KINDS = ("category", "number", "text")
 """The kinds of columns whose cells hold one name or number."""
@@ -25,9 +26,25 @@ MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
 """Spellings of a missing number. Among names, "None" can be an answer and "NA" a country."""
 MAX_NAME = 200
 _NUMBER = re.compile(r"[-+]?((\d++\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
+_SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u061c\u066c\u200e\u200f")
+"""Other scripts' minus signs and decimal points. Marks of direction and the Arabic thousands separator are dropped."""
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
 _ITEM = re.compile(r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|-?\d++(?:\.\d*+)?+|true|false|True|False""")
 _WRITTEN_LIST = re.compile(rf"\s*+\[\s*+(?:(?:{_ITEM.pattern})[,\s]*+)*+\]\s*+")
+
+
+@dataclass(frozen=True)
+class Recording:
+    """A cell that holds sound. `decode` returns its clip, or raises InvalidDataError. `name` is its file's, if any."""
+
+    decode: Callable[[], audio.Clip] = field(repr=False)
+    name: str = ""
+
+
+class UnreadFile(str):
+    """A cell that names a file which is absent, too large, or neither a photo nor a recording."""
+
+    __slots__ = ()
 
 
 class MissingLabelError(ValueError):
@@ -50,12 +67,21 @@ def to_text(value: Any) -> str:
 
 @lru_cache(4096)
 def parse(text: str) -> tuple[str, float | None]:
-    """Return a short string's canonical spelling as a category and, if it is a number, its value."""
+    """Return a short string's canonical spelling as a category and, if it is a number, its value.
+
+    A number may have the digits of any script. Its canonical spelling has ASCII digits, so "১৮" and "18" are one name.
+    """
     name = unicode.normalize("NFC", text.strip(), portable=False)
-    if not _NUMBER.fullmatch(name):
+    plain = name if name.isascii() else "".join(str(unicodedata.decimal(c, c)) for c in name.translate(_SIGNS))
+    if not _NUMBER.fullmatch(plain):
         return name, None
-    digits = name.replace(".", "").replace(",", ".") if "," in name else name
-    return name.removesuffix(".0") or "0", float(digits)
+    digits = plain.replace(".", "").replace(",", ".") if "," in plain else plain
+    return plain.removesuffix(".0") or "0", float(digits)
+
+
+def is_number_or_date(name: str) -> bool:
+    """Return whether a cell's canonical spelling is that of a number or a date."""
+    return parse(name)[1] is not None or bool(dates.readings(name))
 
 
 def converter(column: Column) -> Callable[[Any], Any]:
@@ -77,7 +103,8 @@ def converter(column: Column) -> Callable[[Any], Any]:
     optional = is_table_cell or column.role in ("unused", "prompt", "system")
 
     def checked(value: Any) -> Any:
-        result = None if value is None else convert(value)
+        is_absent = value is None or (column.kind in ("image", "audio") and value == "")
+        result = None if is_absent else convert(value)
         if result is None and column.role == "label":
             raise MissingLabelError("the row has no label")
         if result is None and not optional:
@@ -97,12 +124,10 @@ def to_image(value: Any) -> bytes:
     return data
 
 
-def _to_clip(value: Any) -> audio.Clip | None:
-    if isinstance(value, Recording):
-        return value.decode()
-    if to_text(value):
+def _to_clip(value: Any) -> audio.Clip:
+    if not isinstance(value, Recording):
         raise TypeError(f"{to_text(value)[:60]!r} is not a recording in the data's folder")
-    return None
+    return value.decode()
 
 
 def _to_number(value: Any) -> float | None:

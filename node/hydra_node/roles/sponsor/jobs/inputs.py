@@ -88,7 +88,8 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     holdout = None
     if request.test is not None:
         # The other options choose the training data's columns. One that is dropped there may define the groups here.
-        options = ReadOptions(encoding=request.columns.encoding, skip_unlabeled=request.columns.skip_unlabeled)
+        shared = ("encoding", "parts", "skip_unlabeled", "skip_unusable")
+        options = ReadOptions(**{name: getattr(request.columns, name) for name in shared})
         holdout = locate_holdout(session, request.test, request.group_by, options)
     return JobInputs(sources, holdout, trainers, datasets)
 

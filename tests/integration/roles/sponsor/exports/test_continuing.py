@@ -27,7 +27,7 @@ def rows_of(task, classes):
         return {
             Task.TEXT_CLASSIFICATION: {"text": text, "label": name},
             Task.IMAGE_CLASSIFICATION: {"image": f"{name}.png", "label": name},
-            Task.TRANSCRIPTION: {"audio": f"{name}.wav", "text": text},
+            Task.TRANSCRIPTION: {"audio": f"{text}.wav", "text": text},
         }.get(task, {"prompt": text, "completion": name})
 
     return list(itertools.starmap(row, itertools.product(classes, repeat=3)))
@@ -35,7 +35,9 @@ def rows_of(task, classes):
 
 def first_draft(workshop, task, **options):
     write_files(workshop.root, {f"{name}.png": picture(color) for name, color in COLORS.items()})
-    write_files(workshop.root, {f"{name}.wav": recording(tone(300 * n)) for n, name in enumerate(WORDS, 1)})
+    tones = {name: recording(tone(300 * n)) for n, name in enumerate(WORDS, 1)}
+    clips = {row["audio"]: tones[row["text"].split()[0]] for row in rows_of(Task.TRANSCRIPTION, WORDS)}
+    write_files(workshop.root, clips)
     base = save_model(MODELS.get(task, "bert"), workshop.save())
     return workshop.draft(base, rows_of(task, WORDS[:3]), task=task, **options)
 

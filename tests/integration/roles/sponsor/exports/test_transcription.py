@@ -27,7 +27,7 @@ PITCHES = {"a: b": 200, "છ": 3000}
 
 def spoken(workshop, text, seconds=1.5):
     hertz = PITCHES.get(text, 440)
-    name = f"{hertz}-{seconds}.wav"
+    name = f"{text.encode().hex()}-{seconds}.wav"
     (workshop.root / name).write_bytes(recording(tone(hertz, seconds)))
     return {"file_name": name, "text": text}
 

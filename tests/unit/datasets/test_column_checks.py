@@ -67,19 +67,32 @@ BOOKKEEPING = {
     "REDCap": {"record_id": [1, 2, 3], "redcap_event_name": ["a", "b"], "intake_complete": [2, 1]},
     "Qualtrics": {
         "StartDate": ["Start Date", '{"ImportId":"startDate"}', *TIMES],
-        "Duration (in seconds)": NUMBERS,
-        "ResponseId": NUMBERS,
-        "LocationLatitude": [40.7128],
+        "Duration (in seconds)": ["Duration (in seconds)", '{"ImportId":"duration"}', *NUMBERS],
+        "ResponseId": ["Response ID", "{}", *(f"R_{n}" for n in NUMBERS)],
+        "LocationLatitude": ["Location Latitude", "{}", *[40.7128] * ROWS],
     },
     "a spreadsheet": {"S.No.": NUMBERS, "RowNumber": NUMBERS, "id_cliente": NUMBERS},
 }
 
 
 @pytest.mark.parametrize("tool", BOOKKEEPING)
-def test_the_answers_of_a_survey_are_its_inputs(read, tool):
-    found = read(BOOKKEEPING[tool] | ANSWERS, ".csv")
-    assert list(found) == list(ANSWERS)
+def test_the_answers_of_a_survey_are_its_inputs_after_at_most_one_question(read, tool):
+    columns = BOOKKEEPING[tool] | ANSWERS
+    if tool == "Qualtrics":
+        columns["Your age"] = ["How old are you?", "{}", *[31, 45] * ROWS]
+    try:
+        found = read(columns, ".csv")
+    except InvalidDataError as refused:
+        found = read(columns, ".csv", **next(remedies(refused)))
+    assert [name for name in found if name != "E-Mail"] == list(ANSWERS)
     assert len(found["label"]) == (ROWS - 2 if tool == "Qualtrics" else ROWS)
+
+
+def test_a_row_of_units_is_left_out_but_one_odd_value_is_refused(read):
+    columns = {"height": ["cm", *NUMBERS[::2] * 2], "mass": ["kg", *NUMBERS[::3] * 3], "label": ["a", "b"]}
+    assert read(columns, ".csv")["height"][:2] == [1, 3]
+    with pytest.raises(InvalidDataError, match="line 2, column 'height'"):
+        read(columns | {"height": ["<0.5", *[1.5] * ROWS], "mass": [3, 4, 5]}, ".csv")
 
 
 @pytest.mark.parametrize(
@@ -112,7 +125,8 @@ def test_ordinary_columns_are_inputs(read, columns):
         ({"passage": PROSE} | PAIRS, [["prompt", "passage", "completion"], [*PAIRS]]),
         ({"choices": [["a", "b"]]} | PAIRS, [[*PAIRS]]),
         ({"lat": [1.2345], "long": [2.3456]} | ANSWERS, [[*ANSWERS], ["lat", "long", *ANSWERS]]),
-        (BOOKKEEPING["KoboToolbox"] | {"_x_latitude": [0.0123]} | ANSWERS, [[*ANSWERS], ["_x_latitude", *ANSWERS]]),
+        ({"_id": NUMBERS, "duration": [5, 9, 7]} | ANSWERS, [[*ANSWERS], ["duration", *ANSWERS]]),
+        ({"text": PROSE, "accept": [["a"], ["b"]]}, [["text", "accept"], ["text"]]),
     ],
 )
 def test_each_remedy_settles_a_doubt(read, columns, outcomes):
@@ -132,7 +146,7 @@ def test_each_remedy_settles_a_doubt(read, columns, outcomes):
         TEXTS | {"weight": [1.0, 0.0]},
         TEXTS | {"was_cancelled": [False, True]},
         TEXTS | {"answer": ["accept", "reject"]},
-        ANSWERS | {"_validation_status": ["Approved", "Not Approved"]},
+        ANSWERS | {"_id": NUMBERS, "_validation_status": ["Approved", "Not Approved"]},
         ANSWERS | {"exclude": ["", "x"]},
         ANSWERS | {"Exclusion reason": ["", "too fast", "no", "pilot"]},
         ANSWERS | {"include": ["x", ""]},
@@ -148,7 +162,10 @@ def test_each_remedy_settles_a_doubt(read, columns, outcomes):
 def test_flagged_rows_need_a_decision(read, columns):
     with pytest.raises(InvalidDataError, match="marks rows") as refused:
         read(columns)
-    skipped, *others = (len(read(columns, **options).popitem()[1]) for options in remedies(refused.value))
+    # A flag that looks like bookkeeping is also no input, unless the user says so.
+    unread = tuple(name for name in columns if name in ("_validation_status", "Status", "Finished"))
+    answers = (options if "use" in options else {"drop": unread} | options for options in remedies(refused.value))
+    skipped, *others = (len(read(columns, **options).popitem()[1]) for options in answers)
     assert (skipped, set(others)) == (ROWS // 2, {ROWS})
 
 
@@ -179,19 +196,68 @@ def annotation(*choices, **fields):
 @pytest.mark.parametrize(
     ("columns", "labels"),
     [
-        ({"text": PROSE, "label": ["a, c", '{"choices": ["b"]}']}, ["a, c", "b"]),
-        ({"text": PROSE, "label": ['[{"taxonomy": [["a"]]}]', '[{"taxonomy": [["a", "b"]]}]']}, ["a", "a>b"]),
-        (
-            {"data": [{"text": "hi"}], "annotations": [[annotation("a"), annotation("b", was_cancelled=True)]]},
-            ["a"] * 2,
-        ),
         ({"text": PROSE, "label": [["a, c"], ["b"]]}, ["a, c", "b"]),
         ({"text": PROSE, "label": ["['a']", "['b']"]}, ["a", "b"]),
-        ({"text": PROSE, "accept": [["a"], ["b"]], "answer": ["accept"]}, ["a", "b"]),
     ],
 )
 def test_annotations_become_classes(read, columns, labels):
     assert read(columns)["label"][:2] == labels
+
+
+def test_a_nested_field_is_a_column_if_the_objects_in_its_list_agree(read):
+    path = "annotations.result.value.choices"
+    tasks = {"data": [{"text": f"no{n}"} for n in NUMBERS], "annotations": [[annotation("a")] * 2, [annotation("b")]]}
+    with pytest.raises(InvalidDataError, match=f"{path}.*--label"):
+        read(tasks)
+    found = read(tasks, label=path)
+    assert (found["data.text"][0], found[path][:2]) == ("no1", ["a", "b"])
+    with pytest.raises(InvalidDataError, match="several labels"):
+        read(tasks | {"annotations": [[annotation("a"), annotation("b")]]}, label=path)
+
+
+def write_survey(path, **further):
+    """Write 120 rows with three classes, and a column for each function of a row's number and class."""
+    columns = {"age": lambda n, _: n * 7 % 61, "region": lambda n, _: "NS"[n % 7 % 2], **further}
+    rows = [
+        {name: cell(n, "abc"[n % 3]) for name, cell in columns.items()} | {"label": "abc"[n % 3]} for n in range(120)
+    ]
+    path.write_text(json.dumps(rows))
+    return path
+
+
+@pytest.mark.parametrize(
+    "leak",
+    [
+        lambda _, label: ord(label),
+        lambda _, label: int(label == "b"),
+        lambda n, label: f"{label} {'xy'[n % 2]}",
+        lambda _, label: "drug" if label == "c" else "",
+    ],
+    ids=["a code", "one class", "a list", "a follow-up question"],
+)
+def test_a_column_that_gives_the_label_away_needs_a_decision(tmp_path, leak):
+    path = write_survey(tmp_path / "a.json", other=leak)
+    with pytest.raises(InvalidDataError, match="the label can be read from other,") as refused:
+        create(path)
+    found = ["other" in named_values(create(path, **options)[0]) for options in remedies(refused.value)]
+    assert found == [False, True]
+
+
+def test_a_good_predictor_is_no_leak(tmp_path):
+    path = write_survey(
+        tmp_path / "a.json", sign=lambda n, label: label if n % 10 else "a", level=lambda n, c: ord(c) + n / 200
+    )
+    assert {"sign", "level"} <= named_values(create(path)[0]).keys()
+
+
+@pytest.mark.parametrize(
+    ("labels", "code"), [([0, 1, 2, -1], "-1"), ([1, 2, 99], "99"), ([-1, 1], ""), ([-2, -1, 1], "")]
+)
+def test_a_code_that_may_stand_for_a_missing_label_causes_a_warning(tmp_path, labels, code):
+    path = write(tmp_path / "a.json", {"text": PROSE, "label": labels})
+    assert re.findall(r"WARNING.*--skip-rows label=(\S+)", create(path)[1]) == ([code] if code else [])
+    if code:
+        assert code not in create(path, skip_rows=(f"label={code}",))[0].columns[-1].names
 
 
 @pytest.mark.parametrize(
@@ -199,9 +265,9 @@ def test_annotations_become_classes(read, columns, labels):
     [
         ({"text": PROSE, "label": ['[{"start": 4, "end": 7, "labels": ["X"]}]']}, "spans"),
         ({"text": PROSE, "entities": [[[4, 7, "X"]]]}, "spans"),
-        ({"text": PROSE, "label": ["a", '{"choices": ["b", "a"]}']}, "several labels"),
+        ({"text": PROSE, "label": ["a", '{"choices": ["b", "a"]}']}, "structured annotations"),
+        ({"text": PROSE, "spans": [[{"start": 4, "end": 7, "label": "X"}]]}, "spans"),
         ({"text": PROSE, "label": ["a#b", "a", "b"]}, "several labels"),
-        ({"data": [{"text": "hi"}], "annotations": [[annotation("a"), annotation("b")]]}, "disagree"),
     ],
 )
 def test_other_annotations_are_refused(read, columns, reason):

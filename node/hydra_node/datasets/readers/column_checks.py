@@ -1,17 +1,24 @@
 """Refuse an assignment of roles that would lose something, with the options that settle the question either way."""
 
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from hydra_node.datasets import audio
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError, spell_option
-from hydra_node.datasets.readers import ReadOptions, bookkeeping, headings, row_flags
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, headings, row_flags, values
 from hydra_node.datasets.readers.column_roles import Profiles, Roles
 from hydra_node.datasets.readers.profile import ColumnProfile
 from hydra_node.datasets.readers.row_flags import FlagScope
 
 _MAIN_TEXT = r"(text|sentence|question)(\d|_[ab])?|tweet|utterance|document|premise"
 _TEXT_OR_REMARK = r"review|content|comment|message|body"
-_METADATA = r"source|lang(uage)?|dialect|locale|author|speaker|licen[cs]e|domain|url|title|year|date|split|meta(data)?"
+_METADATA = r"source|lang(uage)?|dialect|locale|author|speaker|licen[cs]e|domain|url|title|year|date|split|meta.*"
+_SPEAKER_TRAIT = r"speaker.*|(.*_)?(age|gender|sex|accents?|dialect|variant|locale|lang(uage)?|region)(_group|_range)?"
+_ABOUT_A_CLIP = r".*(sentence|text|prompt|topic|domain|source|clip|file|review|check|doubt|valid|vote|status|split).*"
 _PART_OF_PROMPT = r"history|choices|options|(option|choice)_?\w|[a-d]|contexts?|passages?|documents|schema"
 _MAX_SKIPPED_VALUES = 20
+_MIN_EVIDENCE = 20  # rows that agree with earlier ones. Even for two classes, chance does that once in a million.
 
 
 def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted: set[str]) -> None:
@@ -30,7 +37,7 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
     doubtful = [name for name in suspects if name in inputs]
     if doubtful and len(profiles.keys() - suspects) > 1:  # beside only the label, there is nothing to choose
         raise InvalidDataError(
-            f"the model would read what look like row numbers or timestamps: {abbreviate(doubtful)}",
+            f"the model would read what may be bookkeeping, such as row numbers or timestamps: {abbreviate(doubtful)}",
             remedy=f"pass {spell_option('--drop', *doubtful)} to leave them out, "
             f"or {spell_option('--use', *doubtful)} to learn from them",
         )
@@ -45,19 +52,74 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
         _check_plain_text(unused, texts[0])
     elif all(roles[name][0] != "image" for name in inputs):
         _check_table(unused)
+    elif lost := [name for name, each in unused.items() if each.is_prose and headings.matches(_MAIN_TEXT, name)]:
+        raise InvalidDataError(
+            f"cannot tell which column is the input: reading {inputs[0]} would leave out {lost[0]}",
+            remedy=f"pass {spell_option('--image', inputs[0])} or {spell_option('--text', lost[0])} to read only that",
+        )
+
+
+def check_leaks(cells: Mapping[str, Sequence[str]], labels: Sequence[str]) -> None:
+    """Raise InvalidDataError if an input gives the label away, as a code for the label or a list that includes it does.
+
+    Args:
+        cells: The values of each input column in a sample of the rows.
+        labels: The class of each of those rows, or "" if it has none.
+    """
+    leaks = [name for name, column in cells.items() if _reveals_a_class(column, labels)]
+    if leaks:
+        raise InvalidDataError(
+            f"the label can be read from {abbreviate(leaks)}, so the model would learn nothing else",
+            remedy=f"pass {spell_option('--drop', *leaks)} to leave that out, "
+            f"or {spell_option('--use', *leaks)} if it is known before the label is",
+        )
+
+
+def _reveals_a_class(column: Sequence[str], labels: Sequence[str]) -> bool:
+    """Return whether a column tells without exception which rows have some class, and does not merely by chance."""
+    pairs = Counter((cell, label) for cell, label in zip(column, labels, strict=True) if label)
+    classes_of_cell = Counter(cell for cell, _ in pairs)
+    hidden = {label for cell, label in pairs if classes_of_cell[cell] > 1}
+    # A value's first row is no evidence: values that never repeat would fit any labels.
+    repeats = Counter(label for _, label in (pairs - Counter(pairs.keys())).elements())
+    revealed = [count for label, count in repeats.items() if label not in hidden]
+    return sum(revealed) >= _MIN_EVIDENCE and repeats.total() - max(revealed) >= _MIN_EVIDENCE
+
+
+def find_speaker_traits(cells: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the columns of a table of speech that describe a speaker, and not a sentence, a clip or its review.
+
+    Such a column has a name like `age` or `dialect`, or differs between speakers but never between the clips of one.
+    If the table does not show who speaks, any column of words counts whose name does not say otherwise.
+
+    Args:
+        cells: The values of each column in a sample of the rows.
+    """
+    found = [name for name in cells if audio.speaker_columns([name]) or headings.matches(_SPEAKER_TRAIT, name)]
+    speakers = next((cells[name] for name in audio.speaker_columns(cells)), ())
+    if 0 < 2 * len(set(speakers)) <= len(speakers):
+        return found + [name for name, column in cells.items() if _varies_only_with(speakers, column)]
+    worded = [name for name, column in cells.items() if not any(map(values.is_number_or_date, column))]
+    return found + [name for name in worded if not headings.matches(_ABOUT_A_CLIP, name)]
+
+
+def _varies_only_with(speakers: Sequence[str], column: Sequence[str]) -> bool:
+    return len(set(column)) > 1 and len(set(zip(speakers, column, strict=True))) == len(set(speakers))
 
 
 def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> InvalidDataError | None:
     """Return one error for all columns that mark rows as unfit for training, except those the user has decided on."""
     decided = {*options.drop, *options.use, *options.skipped_values()}
     unused_scope = FlagScope.RESPONSE if _has_responses(roles) else FlagScope.UNUSED
+    suspects = bookkeeping.suspect(profiles)
     flags: dict[str, list[str]] = {}
     for name, profile in profiles.items():
         kind, role = roles.get(name, ("text", "unused"))
         is_table_input = role == "input" and kind in ("number", "category")
         if name in decided or not (role == "unused" or is_table_input):
             continue
-        against = row_flags.objections(name, profile.names, FlagScope.INPUT if is_table_input else unused_scope)
+        scope = FlagScope.INPUT if is_table_input and name not in suspects else unused_scope
+        against = row_flags.objections(name, profile.names, scope)
         if against:
             flags[name] = against
         elif "" in profile.placeholders and row_flags.ticks_wanted_rows(name, profile.names):
@@ -113,7 +175,7 @@ def _check_prompt(unused: Profiles, roles: Roles) -> None:
     for name, profile in unused.items():
         # Alpaca's `text` repeats the other columns, as does a `prompt` beside a conversation.
         is_further_text = prompts and profile.is_prose and not headings.matches(f"text|{_METADATA}", name)
-        if is_further_text or (profile.first and headings.matches(_PART_OF_PROMPT, name)):
+        if is_further_text or (profile.first and headings.matches(_PART_OF_PROMPT, name.partition(".")[0])):
             lost.append(name)
     if not lost:
         return
@@ -156,7 +218,7 @@ def _check_plain_text(unused: Profiles, text: str) -> None:
             continue
         if profile.is_prose:
             learn = f"{spell_option('--prompt', text)} {spell_option('--completion', name)}"
-        elif 1 < len(profile.names) <= min(profile.max_names, profile.scalars / 2):
+        elif 1 < len(profile.names) <= min(profile.max_names, profile.scalars / 2) or profile.has_lists:
             learn = spell_option("--label", name)
         else:
             continue
