@@ -38,6 +38,7 @@ from threadpoolctl import threadpool_limits
 from benchmarks.support import free_baselines, result
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.splitting import split_by_keys
 from hydra_node.evaluation import baseline, statistics
 from hydra_node.evaluation.assessment import assess
 from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict, predict_label
@@ -46,7 +47,6 @@ from hydra_node.models.draft import FrozenEmbeddings
 from hydra_node.models.exported.free_model import FreeMethod, FreeModel
 from hydra_node.models.huggingface.linear_probe import fit_probe
 from hydra_node.models.recipe import TEXT_MODEL
-from hydra_node.models.splitting import split_by_keys
 
 MODE = result.Mode.LOCAL
 MAX_ROWS = 3000

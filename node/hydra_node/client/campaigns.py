@@ -77,7 +77,8 @@ class Campaign(Escrowed[Dataset]):
         Args:
             address: The contributor's address, or a local wallet's name. Without one, the result has a secret `link`
                 for the first account that uses it.
-            max_items: The most items that it covers. Default: a thirtieth of the wanted items.
+            max_items: The most items that it covers. Default: a thirtieth of the wanted items, and no more than the
+                campaign has prompts.
             gateway: The URL of the page that a link opens. Without it, append the link to any gateway's URL.
 
         Raises:
@@ -90,7 +91,7 @@ class Campaign(Escrowed[Dataset]):
         """Make a link for each of `count` people, up to 100, as `invite` does.
 
         By default they share equally what the budget still covers. If the campaign admits strangers, one more such
-        share is left for those.
+        share is left for those. Nobody gets more items than the campaign has prompts.
         """
         return inviting.invite_group(self._session, self.number, count, max_items, gateway)
 

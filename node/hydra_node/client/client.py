@@ -376,9 +376,9 @@ class Client:
 
     @extras.explained()
     def create_campaign(self, request: CampaignRequest, *, wait: bool = False) -> Campaign:
-        """Publish a reference set and escrow a reward for data like it. An equal request returns the same campaign.
+        """Escrow a reward for data like a reference set, or for speech. An equal request returns the same campaign.
 
-        This returns once validators hold the reference, so that contributors can submit and you may go offline. A
+        This returns once validators hold its files, so that contributors can submit and you may go offline. A
         background node then fetches the accepted data and the refund, and exits.
 
         Args:

@@ -27,6 +27,7 @@ from hydra_node.compute.data.sampler import Indices
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.features import feature_shape
+from hydra_node.datasets.splitting import Split
 from hydra_node.evaluation import statistics
 from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer, predict_label
 from hydra_node.evaluation.predictions import KnownRecipe, label_of, metric_of, predict_with_network, text_of
@@ -35,7 +36,6 @@ from hydra_node.models import builtin
 from hydra_node.models.draft import Draft, FrozenEmbeddings
 from hydra_node.models.exported.free_model import LEAF, FreeMethod, FreeModel, ngram_vectorizer
 from hydra_node.models.recipe import NetworkRecipe, Task
-from hydra_node.models.splitting import Split
 from hydra_node.models.tables import trees
 
 FOLDS = 10

@@ -21,8 +21,8 @@ from hydra_node.system import logs, processes
 
 RELAY_BUDGET = 1_000_000
 GAS_BUDGET = 1000
-DISK_BUDGET = 16_384
-"""In MiB. A class behind one router gets a quarter, which holds about 37 hours of speech."""
+DISK_BUDGET = 2**20
+"""In MiB, and no limit in practice. Only members whom the host allows open campaigns, and each plan checks the disk."""
 
 
 def gateway_options(folder: HostFolder) -> GatewayOptions:

@@ -208,6 +208,7 @@ class RunningHost:
         own: Methods = {
             greeting.WELCOME: partial(self._welcome, member),
             greeting.CANCEL: partial(self._cancel, member),
+            greeting.RESOURCES: partial(self._resources, key),
         }
         return Caller(api.methods() | own, budget)
 
@@ -219,6 +220,15 @@ class RunningHost:
         if owner is None or owner.key != caller.key:
             raise RefusalError("only the host can cancel another member's job or campaign")
         cancellation.cancel_jobs(ChainClient(funds.rpc, deployment), funds.sender, [number])
+
+    def _resources(self, key: bytes) -> Any:
+        """Tell a sponsor what the validator can spare. No budget pays for that, so nobody else may ask. Blocking."""
+        assert self._contracts is not None
+        funds, deployment = self._contracts
+        caller = self._book.with_key(key)
+        if caller is None or not caller.may_sponsor:
+            raise RefusalError("the host tells only its sponsors how much room it has")
+        return msgspec.to_builtins(services.spare_resources(self._folder, ChainClient(funds.rpc, deployment)))
 
     async def _welcome(self, member: GroupMember) -> Any:
         """Fund a newcomer, and return the deployment. Those who arrive together are funded in one block."""

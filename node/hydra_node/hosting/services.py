@@ -1,11 +1,17 @@
 """The validator and the page for phones. They are ordinary members, which the host's process starts and restarts."""
 
 import asyncio
+import contextlib
 import logging
+import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.greeting import HostResources
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet.services import environment_for
 from hydra_node.hosting import reach
@@ -13,6 +19,7 @@ from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import HostService
 from hydra_node.p2p.identity import Identity
 from hydra_node.system import filesystem, supervisor
+from hydra_node.system.memory import MEMORY_SHARE
 from hydra_node.system.processes import python_command
 
 log = logging.getLogger(__name__)
@@ -23,6 +30,16 @@ CHECK_SECONDS = 0.25
 FIRST_RETRY_SECONDS = 1.0
 MAX_RETRY_SECONDS = 60.0
 _READY_EVENT = {HostService.VALIDATOR: "staked", HostService.PAGE: "gateway"}
+
+
+def spare_resources(folder: HostFolder, client: ChainClient) -> HostResources:
+    """Return what the validator can give to a further campaign, after its reservations for running jobs. Blocking."""
+    free = shutil.disk_usage(folder.path).free
+    for file in (folder.path / HostService.VALIDATOR).glob("nodes/*/*/reserved/*/[0-9]*"):
+        with contextlib.suppress(FileNotFoundError, ValueError):  # the validator skips such a file too
+            if not client.escrow.job(int(file.name)).ended_at:
+                free -= int(file.read_bytes())
+    return HostResources(memory=int(MEMORY_SHARE * psutil.virtual_memory().total), disk=max(0, free))
 
 
 @dataclass(slots=True)

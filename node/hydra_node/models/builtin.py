@@ -23,6 +23,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import feature_shape, lacks_gaps, one_hot_ranges, to_features
+from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import continuing
@@ -40,7 +41,6 @@ from hydra_node.models.hyperparameters import (
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import NetworkRecipe, SmallModel
 from hydra_node.models.sample_order import open_spool
-from hydra_node.models.splitting import describe_split, split_dataset
 from hydra_node.models.tables.network import TableNetwork, build_table_network, table_loss
 
 _READ_VALUES = 1 << 20

@@ -16,6 +16,7 @@ from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.lineage import DataTerms
+from hydra_node.datasets.splitting import array_key, split_by_keys
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule
@@ -23,7 +24,6 @@ from hydra_node.models.input_fields import find_input_fields
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.models.recipe import ModuleRecipe
 from hydra_node.models.sample_order import open_spool
-from hydra_node.models.splitting import array_key, split_by_keys
 
 Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
 """Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""

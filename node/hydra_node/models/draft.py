@@ -22,13 +22,13 @@ from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.splitting import Split
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.hyperparameters import Defaults
 from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.models.recipe import ModelSize, Recipe, TransformersRecipe
-from hydra_node.models.splitting import Split
 
 IGNORE_INDEX = -100
 """The label of a token that does not count toward the loss."""

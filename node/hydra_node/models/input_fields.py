@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.tracing import Loss
-from hydra_node.models.splitting import array_key
+from hydra_node.datasets.splitting import array_key
 
 
 def find_input_fields(module: nn.Module, loss: Loss, batch: Mapping[str, Tensor]) -> list[str]:

@@ -211,7 +211,8 @@ class BlockAccess:
             return
         policy = download_policy(ipfs, *policy_source(self._history, job.job_id), timeout=_READ_SECONDS)
         is_private = has_private_reference(self._client, policy)
-        yield _Grant(job, Cid.parse(policy.reference), _Audience.READERS if is_private else _Audience.MEMBERS)
+        if policy.reference:
+            yield _Grant(job, Cid.parse(policy.reference), _Audience.READERS if is_private else _Audience.MEMBERS)
         if policy.prompts:
             yield _Grant(job, Cid.parse(policy.prompts.cid), _Audience.MEMBERS)
         for model in policy.models.values():

@@ -6,6 +6,7 @@ import random
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -21,6 +22,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time, wait_until
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.hosting import server
+from hydra_node.hosting.services import spare_resources
 from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.protocol.jobs.head import head_of
 from tests.support.commands import PASSWORD, run_in
@@ -114,9 +116,23 @@ def restore(host: Hosted, backup: Path) -> None:
     host.network.start(restore=backup)
 
 
-def test_an_idle_day_takes_no_space_and_a_campaign_still_closes_on_time(host: Hosted) -> None:
+def test_an_idle_day_takes_no_space_and_a_campaign_still_closes_on_time(
+    host: Hosted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reserved_bytes() -> int:
+        with monkeypatch.context() as patch:  # other processes change the free space at any time
+            patch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=10**12))
+            return 10**12 - spare_resources(host.folder, chain).disk
+
     chain = host.owner.session.reader
-    campaign = open_campaign(host.owner, "left alone", commit_seconds=25 * HOUR)
+    sentences = tmp_path / "sentences.txt"
+    sentences.write_text("Good morning\nIt rains today\n")
+    speech = CampaignRequest(prompts=sentences, hours=0.1, languages=["mdw"], encoder="none", commit_seconds=25 * HOUR)
+    opened = host.owner.create_campaign(speech)
+    campaign, policy = opened.number, opened.status().policy
+    assert policy and (policy.reference, policy.languages) == ("", ("mdw",))
+    assert opened.invite().max_items == 2, "nobody reads a sentence twice"
+    assert reserved_bytes() > 0.1 * HOUR * 32_000
     let_hours_pass(host, 1)
     size, head = size_of(host.folder.path), fresh(chain).head
     let_hours_pass(host, 23)
@@ -130,6 +146,7 @@ def test_an_idle_day_takes_no_space_and_a_campaign_still_closes_on_time(host: Ho
     work_end = job_state(chain.history, campaign).work_end
     Rpc(host.folder.access(OPERATOR).url).request("evm_increaseTime", work_end - chain_time(chain.rpc) - 5)
     assert work_end <= eventually(lambda: job_state(fresh(chain), campaign).ended_at, "end") < work_end + 60
+    assert reserved_bytes() == 0
 
 
 def test_a_validator_that_hangs_stops_the_clock_only_until_it_is_restarted(host: Hosted) -> None:

@@ -7,10 +7,11 @@ import pytest
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.campaigns.capacity import Capacity
+from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS
 from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.roles.sponsor.campaigns.create import quote_campaign, seconds_until_pay
+from hydra_node.roles.sponsor.campaigns.create import needs_invitations, quote_campaign, seconds_until_pay
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from tests.support.chain.profiles import limits_of
 from tests.support.items import array_view, text_view
@@ -56,7 +57,8 @@ def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, r
     shape, models = KINDS[modality]
     view = text_view(shape[0], classes=10) if modality == "text" else array_view(shape, classes=10)
     request = CampaignRequest(reference="examples.csv", reward=1000)
-    offer, terms, price = quote_campaign(chain, request, Capacity(view, reference, 0, 0, models))
+    capacity = plan_capacity(Capacity(view, reference, 0, 0, models), wanted, None, chain.ceilings)
+    offer, terms, price = quote_campaign(chain, request, capacity, wanted, is_invited_only=False)
     assert seconds_until_pay(chain, offer) < 3600
     assert terms.max_submissions == 2 * wanted, "invited people may send their items one by one"
     fee_items = TABLE_FEE_ITEMS if modality == "tabular" else FEE_ITEMS
@@ -69,7 +71,16 @@ def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, r
 @pytest.mark.parametrize(
     ("kind", "choice", "is_closed"), [("category", None, False), ("number", None, True), ("number", False, False)]
 )
-def test_what_validators_cannot_check_is_for_invited_people_by_default(chain, kind, choice, is_closed) -> None:
+def test_what_validators_cannot_check_is_for_invited_people_by_default(kind, choice, is_closed) -> None:
     view = RowView((Column("area", "number"), Column("price", kind, "label", names=("1", "2"))))
     request = CampaignRequest(reference="examples.csv", reward=1000, invited_only=choice)
-    assert quote_campaign(chain, request, Capacity(view, 100, 64, 0))[1].invited_only == is_closed
+    assert needs_invitations(request, Capacity(view, 100, 64, 0), 0, ()) == is_closed
+
+
+def test_only_a_hosted_network_has_a_default_reward(chain: MagicMock) -> None:
+    request = CampaignRequest(reference="examples.csv")
+    capacity = plan_capacity(Capacity(array_view((600,), classes=2), 100, 0, 0), 400, None, chain.ceilings)
+    assert quote_campaign(chain, request, capacity, 400, is_invited_only=True)[0].reward == 100 * HYDRA
+    chain.rpc.host_key = None
+    with pytest.raises(HydraError, match="--reward is missing"):
+        quote_campaign(chain, request, capacity, 400, is_invited_only=True)

@@ -24,6 +24,8 @@ WELCOME = "hydra_welcome"
 """The JSON-RPC method that funds a new member, and returns the network's deployment."""
 STANDING = "hydra_standing"
 """The JSON-RPC method that takes an account's address, and returns its `MemberStanding`."""
+RESOURCES = "hydra_resources"
+"""The JSON-RPC method that returns the `HostResources`."""
 CANCEL = "hydra_cancel"
 """The JSON-RPC method with which the host's owner cancels the job or campaign with a given number, whoever's it is."""
 
@@ -54,6 +56,13 @@ class MemberStanding(msgspec.Struct, frozen=True):
     may_sponsor: bool
     name: Annotated[str, Meta(max_length=2 * MAX_NAME_LENGTH)]
     owner: Annotated[str, Meta(max_length=2 * MAX_NAME_LENGTH)]
+
+
+class HostResources(msgspec.Struct, frozen=True):
+    """The bytes of `memory` and `disk` that a host's validator can give to a further campaign."""
+
+    memory: Annotated[int, Meta(ge=0, le=2**62)]
+    disk: Annotated[int, Meta(ge=0, le=2**62)]
 
 
 class Greeting(msgspec.Struct, frozen=True):

@@ -25,6 +25,8 @@ def create(
     Waits for the scores and builds a dataset from the accepted items. Once validators hold the reference set, you may
     go offline. Repeating the command resumes the same campaign.
 
+    Example: hydra-node campaign create --prompts sentences.txt --hours 10 --language yo
+
     Example: hydra-node campaign create --reference clean.npz --reward 1000 --title "handwritten digits"
     """
     client.create_campaign(request, wait=wait)

@@ -111,6 +111,7 @@ def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
     fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
     fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
     fields["instructions"] = " ".join(policy.instructions.split()) or None
+    fields["reference"] = policy.reference or None
     fields["languages"] = policy.languages or None
     if policy.prompts:
         fields["prompts"] = f"{policy.prompts.count:,} with {', '.join(policy.prompts.columns)} (see: data prompts)"

@@ -203,7 +203,7 @@ class Relayer:
 
     def examples(self, policy: CampaignPolicy) -> list[Example]:
         """Return the items that the page may show for a campaign, once they have been fetched."""
-        if has_private_reference(self.client, policy):
+        if not policy.reference or has_private_reference(self.client, policy):
             return []
         return examples_of(self._references, self._host.store, policy)
 

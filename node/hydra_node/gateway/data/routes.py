@@ -22,7 +22,7 @@ from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.budget import RelayRefusedError, fits_share
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
-from hydra_node.protocol.campaigns.assignment import most_needed, starting_point
+from hydra_node.protocol.campaigns.assignment import most_needed, place_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -173,8 +173,8 @@ class DataApi:
         policy = self._policy(campaign)
 
         def choose(prompts: Prompts, counts: bytes, passed: set[int]) -> list[dict[str, Any]]:
-            start = starting_point(self._relayer.client.history, campaign, account, link_key)
-            indices = most_needed(counts, start, PROMPTS_AT_ONCE, passed)
+            place = place_of(self._relayer.client.history, campaign, account, link_key)
+            indices = most_needed(counts, place, PROMPTS_AT_ONCE, passed, prompts.test_indices)
             return [
                 {"index": each, "cells": preview_row(prompts.columns, prompts.row(each), PROMPT_SIDE)}
                 for each in indices

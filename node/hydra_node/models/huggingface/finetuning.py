@@ -15,6 +15,7 @@ from hydra_node.compute.data.samples import split_order
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
@@ -38,7 +39,6 @@ from hydra_node.models.hyperparameters import (
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.sample_order import open_spool
-from hydra_node.models.splitting import describe_split, split_dataset
 from hydra_node.system.terminal import pluralize
 
 _READ_ROWS = 32

@@ -3,6 +3,10 @@
 Nobody hands out or reserves prompts. The validators hold the submissions, so they count the answers, and tell anybody
 one byte for each prompt (protocol `counts/1/CAMPAIGN`). A contributor's computer or a gateway then calls `most_needed`,
 without reading anybody's submission. The result is advice: an answer to any posted prompt is paid alike.
+
+A recognizer must be tested on new voices that read new sentences. So every tenth invited person is a *test speaker*,
+and gets the tenth of the sentences that is kept for testing, while the others get the rest. Both parts of the file are
+then read equally often, and `datasets.splitting` can use nearly every recording.
 """
 
 import contextlib
@@ -11,11 +15,12 @@ import logging
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from hydra_node.chain.bindings.events import Committed, Invited
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
+from hydra_node.datasets.splitting import DEFAULT_SHARE, MIN_SPEAKERS
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
@@ -62,40 +67,65 @@ def count_answers(posted: Sequence[bytes], answers: Iterable[Answers], contribut
     return bytes(map(count, posted))
 
 
-def most_needed(counts: bytes, start: float, count: int, passed: Collection[int] = ()) -> list[int]:
+class ReaderPlace(NamedTuple):
+    """What keeps a contributor apart from those whose answers it cannot see yet.
+
+    Attributes:
+        start: Where the contributor begins among equally needed prompts, from 0 to 1.
+        is_test_speaker: Whether the contributor reads the test sentences, or None if nobody is set apart for them.
+    """
+
+    start: float
+    is_test_speaker: bool | None = None
+
+    @classmethod
+    def of_invitation(cls, rank: int, invited: int) -> Self:
+        """Return the place of the invitation that was made as number `rank`, from 0, of `invited` so far."""
+        # Without the turn, people who are invited one at a time would all start near the end.
+        start = (rank / invited + invited * _GOLDEN_RATIO) % 1
+        # A smaller group cannot spare a voice, and would leave the test sentences unread.
+        if invited < MIN_SPEAKERS:
+            return cls(start)
+        return cls(start, is_test_speaker=rank % round(1 / DEFAULT_SHARE) == MIN_SPEAKERS - 1)
+
+
+def most_needed(
+    counts: bytes, place: ReaderPlace, count: int, passed: Collection[int] = (), test_indices: Collection[int] = ()
+) -> list[int]:
     """Return the indices of the prompts that a contributor should answer next, the most needed first.
 
     Args:
         counts: The result of `count_answers` for the contributor.
-        start: Where it begins among equally needed prompts, from 0 to 1. See `starting_point`.
+        place: The result of `place_of` for the contributor.
         count: The most prompts to return.
         passed: Further prompts to leave out, such as those that it has skipped.
+        test_indices: The sentences that are kept for testing. A contributor gets those of the other part only when
+            none of its own part is left.
     """
     tiers = defaultdict(list)
     for index, answers in enumerate(counts):
         if answers != ANSWERED and index not in passed:
-            tiers[answers].append(index)
+            is_for_others = place.is_test_speaker not in (None, index in test_indices)
+            tiers[is_for_others, answers].append(index)
     order: list[int] = []
     for _, tier in sorted(tiers.items()):
-        first = int(start * len(tier))
+        first = int(place.start * len(tier))
         order += tier[first:] + tier[:first]
     return order[:count]
 
 
-def starting_point(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> float:
-    """Return a number from 0 to 1 that keeps apart people who cannot see each other's answers.
+def place_of(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> ReaderPlace:
+    """Return the place of a contributor. Invitations are evenly spaced, and a stranger's follows from its address.
 
-    They may start at the same moment. Invitations are evenly spaced, and a stranger's
-    point follows from its address. `link_key` is the address of the key in the contributor's link, if any.
+    `link_key` is the address of the key in the contributor's link, if any.
     """
     ranks = history.fold(_RANKS, job_id=campaign)
     used = [each.invitation for each in history.find(Committed, job_id=campaign, contributor=contributor)]
     for key in (link_key, contributor, *used):
         if key in ranks:
-            # Without the turn, people who are invited one at a time would all start near the end.
-            return (ranks[key] / len(ranks) + len(ranks) * _GOLDEN_RATIO) % 1
+            return ReaderPlace.of_invitation(ranks[key], len(ranks))
     digest = hashlib.sha256(f"{campaign} {contributor.lower()}".encode()).digest()
-    return int.from_bytes(digest[:4]) / 2**32
+    return ReaderPlace(int.from_bytes(digest[:4]) / 2**32)
 
 
 def _add_ranks(previous: dict[str, int], new: Sequence[Invited]) -> dict[str, int]:

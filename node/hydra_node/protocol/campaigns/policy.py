@@ -90,7 +90,8 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     title: Annotated[str, Meta(min_length=1, max_length=200)]
     instructions: Annotated[str, Meta(max_length=2000)] = ""  # for contributors; validators do not read them
     columns: tuple[Column, ...]  # of the rows to collect; those with the role "unused" name groups
-    reference: str  # CID of the sponsor's clean reference set, packed like a submission
+    # CID of the sponsor's clean reference set, packed like a submission. Speech with prompts needs none.
+    reference: str = ""
     prompts: PostedPrompts | None = None  # if set, every item must answer one of them
     reference_lineage: Lineage = Lineage()  # for the dataset, if the reference came from an earlier one
     license: Annotated[str, Meta(min_length=1, max_length=200)]  # of the reference and of every submission
@@ -99,7 +100,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     # What an ordinary item earns, as long as the reward lasts.
     price_wei: Annotated[int, Meta(gt=0)]
     wants: Annotated[tuple[WantedGroup, ...], Meta(max_length=MAX_WANTS)] = ()  # groups to count and to pay more for
-    # ISO 639 codes of the accepted languages, the reference's main one first; empty unless the items are texts.
+    # ISO 639 codes of the accepted languages, the reference's main one first. Of speech, they only describe the data.
     languages: Annotated[tuple[Annotated[str, Meta(pattern=r"^[a-z]{2,3}\Z")], ...], Meta(max_length=256)] = ()
     models: dict[Literal["encoder", "language"], PinnedModel] = msgspec.field(default_factory=dict)  # by role
     # Reference items per class and then per wanted group, for display only.

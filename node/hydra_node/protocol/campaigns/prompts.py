@@ -10,9 +10,10 @@ from functools import cached_property
 from typing import Self
 
 from hydra_node.datasets import items
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.errors import InvalidDataError, MalformedSubmissionError
 from hydra_node.datasets.items import Cells, Item
+from hydra_node.datasets.splitting import MIN_SENTENCES, is_test_sentence
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
@@ -56,6 +57,20 @@ class Prompts:
     def answer_columns(self) -> tuple[Column, ...]:
         """The columns that a contributor fills in, including those of groups."""
         return tuple(column for column in self.view.columns if column.name not in self.names)
+
+    @property
+    def sentences(self) -> list[str]:
+        """The text of each prompt if people read the prompts aloud, and otherwise nothing. Raises InvalidDataError."""
+        texts = with_role(self.columns, "completion")
+        if not texts or all(column.kind != "audio" for column in self.answer_columns):
+            return []
+        return [items.parse(self.columns, prompt)[texts[0].name] for prompt in self.posted]
+
+    @cached_property
+    def test_indices(self) -> frozenset[int]:
+        """The indices of the sentences that are kept for testing. A few words, such as digits, are all trained on."""
+        sentences = self.sentences if len(self) >= MIN_SENTENCES else []
+        return frozenset(index for index, text in enumerate(sentences) if is_test_sentence(text))
 
     @property
     def nbytes(self) -> int:

@@ -14,7 +14,7 @@ from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Listener
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.answer_sheet import heading, read_answers, write_sheet
-from hydra_node.protocol.campaigns.assignment import ANSWERED, fetch_counts, most_needed, starting_point
+from hydra_node.protocol.campaigns.assignment import ANSWERED, fetch_counts, most_needed, place_of
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.schedule import has_closed
@@ -53,8 +53,8 @@ def save_prompts(session: Session, campaign: int, folder: Path, count: int, invi
             return policy, prompts, await _counts(session, host, campaign, prompts)
 
     policy, prompts, counts = session.run(fetch)
-    start = starting_point(client.history, campaign, client.address, link_key)
-    chosen = most_needed(counts, start, min(count, room))
+    place = place_of(client.history, campaign, client.address, link_key)
+    chosen = most_needed(counts, place, min(count, room), test_indices=prompts.test_indices)
     if not chosen:
         raise HydraError(f"you have answered all prompts of campaign {campaign}")
     folder.mkdir(parents=True, exist_ok=True)

@@ -164,8 +164,8 @@ def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items:
 def warn_of_languages(
     note: Callable[[str], None], name: str, view: RowView, found: Sequence[Item], accepted: Sequence[str]
 ) -> None:
-    """Warn a contributor of texts in other languages than a campaign's, which has none unless it collects texts."""
-    if not accepted:
+    """Warn a contributor of texts in other languages than a campaign's. Transcripts are not checked."""
+    if not accepted or view.modality != "text":
         return
     others = others_among([view.text(item) for item in found], accepted)
     if others:

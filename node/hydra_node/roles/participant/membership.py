@@ -14,7 +14,7 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import channel, greeting
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
-from hydra_node.chain.rpc.greeting import Application, GreetingReply, MemberStanding, NotAMemberError
+from hydra_node.chain.rpc.greeting import Application, GreetingReply, HostResources, MemberStanding, NotAMemberError
 from hydra_node.chain.rpc.hosted import HostAccess
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -119,6 +119,14 @@ def require_permission_to_sponsor(session: Session) -> None:
         "only members whom the host allows can open jobs and campaigns on this network",
         remedy=f"ask {owner} to run: hydra-node host allow {quote(name)}",
     )
+
+
+def fetch_host_resources(session: Session) -> HostResources:
+    """Ask the host of the session's network what it can spare for a campaign. Raises HydraError."""
+    try:
+        return msgspec.convert(session.reader.rpc.request(greeting.RESOURCES), HostResources)
+    except msgspec.ValidationError:
+        raise HydraError("the host has not said how much room it has", remedy="tell the host") from None
 
 
 def _greet(access: HostAccess, application: Application | None = None) -> tuple[str, GreetingReply]:

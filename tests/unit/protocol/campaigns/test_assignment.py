@@ -1,6 +1,6 @@
 """Everybody gets the prompts that are most needed."""
 
-from hydra_node.protocol.campaigns.assignment import Answers, count_answers, most_needed
+from hydra_node.protocol.campaigns.assignment import Answers, ReaderPlace, count_answers, most_needed
 
 
 def answers(contributor: str, *prompts: int, is_invited: bool = True) -> Answers:
@@ -8,7 +8,9 @@ def answers(contributor: str, *prompts: int, is_invited: bool = True) -> Answers
 
 
 def next_prompts(total: int, given: list[Answers], contributor: str, start: float, count: int) -> list[int]:
-    return most_needed(count_answers([b"%d" % each for each in range(total)], given, contributor), start, count)
+    return most_needed(
+        count_answers([b"%d" % each for each in range(total)], given, contributor), ReaderPlace(start), count
+    )
 
 
 def test_the_fewest_answers_come_first_and_ones_own_never() -> None:

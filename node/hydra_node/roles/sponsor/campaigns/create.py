@@ -1,4 +1,4 @@
-"""The sponsor's path from a reference set to an open campaign."""
+"""The sponsor's path from a reference set, or a file of sentences, to an open campaign."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -11,7 +11,11 @@ from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import items
+from hydra_node.datasets.audio import SAMPLE_RATE
 from hydra_node.datasets.items import Item
+from hydra_node.datasets.lineage import Lineage
+from hydra_node.datasets.readers.frames import Frame
+from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.access import describe_readers, has_private_reference
@@ -27,6 +31,7 @@ from hydra_node.protocol.campaigns.policy import (
 )
 from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.protocol.terms import (
@@ -41,10 +46,12 @@ from hydra_node.protocol.terms import (
 )
 from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.account import positive_amount, require_tokens
+from hydra_node.roles.participant.membership import fetch_host_resources
 from hydra_node.roles.sponsor.availability import NO_TRAINERS, warn_if_unserved
 from hydra_node.roles.sponsor.campaigns import names, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
-from hydra_node.roles.sponsor.campaigns.prompts import open_prompts
+from hydra_node.roles.sponsor.campaigns.host_limits import plan_for_host
+from hydra_node.roles.sponsor.campaigns.prompts import SPEECH_VIEW, count_recordings, open_prompts
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.session.node import WalletNode
@@ -53,42 +60,42 @@ from hydra_node.system.options import require_type
 
 MIN_DEFAULT_ITEMS = 100
 DEFAULT_SECONDS = 3600
+_ITEMS_PER_CREDIT = 4  # so that the credits with which a member joins pay for fifty hours of speech
+_AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 
 
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
     source, identity = names.resolve_with_identity(session, request.reference)
-    with datasets.scan(session, source, request.columns, publishes=True) as table:
-        policy = CampaignPolicy.from_fields(
-            title=request.title,
-            instructions=request.instructions,
-            columns=infer_columns(
-                table,
-                text_bytes=request.text_bytes,
-                image_size=request.image_size,
-                wants=request.wants,
-            ),
-            reference="",
-            price_wei=1,  # decided below, with the other terms that need the chain
-            license=request.license_name,
-            consent=request.consent,
-            max_items=request.max_items or items.MAX_ITEMS,
-        )
-        view = policy.view
-        places, examples = zip(*complete_items(table, view), strict=True)
-        policy = policy.replace(reference_lineage=table.lineage_of(places))
+    view, examples, lineage = _read_reference(session, request, source)
     prompts = None
     prompt_source = names.resolve(session, request.prompts)
     if request.has_prompts:
-        prompts = open_prompts(session, prompt_source, request.columns, view, examples, publishes=True)
+        prompts = open_prompts(
+            session, prompt_source, request.columns, view, examples, publishes=True, details=request.details
+        )
         view = prompts.view
-        policy = policy.replace(columns=view.columns)
-    packed = items.pack(examples)
+    policy = CampaignPolicy.from_fields(
+        title=request.title,
+        instructions=request.instructions,
+        columns=view.columns,
+        reference_lineage=lineage,
+        price_wei=1,  # decided below, with the other terms that need the chain
+        license=request.license_name,
+        consent=request.consent,
+        max_items=request.max_items or items.MAX_ITEMS,
+    )
+    wanted = max(len(prompts or examples), MIN_DEFAULT_ITEMS)
+    if prompts and request.hours:
+        wanted = count_recordings(prompts, request.hours, session.note)
+        item_bytes = 3600 * request.hours * _AUDIO_BYTES_PER_SECOND / wanted
+    else:
+        item_bytes = sum(map(len, examples)) / len(examples)
     wants = parse_wants(request.wants, view)
     client = session.signer
     inputs = ("reference", "prompts", "encoder", "language_model")
-    key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source)
+    key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source, details=False)
     resumed = resume_opening(session, key)
     if resumed:
         session.run(partial(resume, session, number=resumed, wait=wait))
@@ -99,7 +106,13 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     empty = Capacity(view, len(examples), request.max_submissions or 0, request.max_items or 0, sizes)
-    offer, terms, price = quote_campaign(client, request, empty, len(prompts or ()), examples)
+    wanted = request.items or wanted
+    if session.host_key:
+        capacity = plan_for_host(fetch_host_resources(session), request, empty, wanted, item_bytes)
+    else:
+        capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
+    is_invited_only = needs_invitations(request, empty, len(prompts or ()), examples)
+    offer, terms, price = quote_campaign(client, request, capacity, wanted, is_invited_only=is_invited_only)
     decided = {
         "max_items": terms.max_items,
         "price_wei": price,
@@ -114,7 +127,8 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     def publish(ipfs: IpfsClient, report: Listener) -> int:
         pinned = {role: add_model(ipfs, *model) for role, model in models.items()}
         posted = prompts.publish(ipfs) if prompts else None
-        published = policy.replace(reference=str(ipfs.add(packed)), prompts=posted, models=pinned)
+        packed = str(ipfs.add(items.pack(examples))) if examples else ""
+        published = policy.replace(reference=packed, prompts=posted, models=pinned)
         number = escrow_reward(client, ipfs, published, offer, terms, key=key)
         report(_describe_opening(number, offer.reward))
         return number
@@ -126,6 +140,21 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         return number
 
     return session.run(open_and_follow)
+
+
+def _read_reference(
+    session: Session, request: CampaignRequest, source: str | Frame
+) -> tuple[RowView, Sequence[Item], Lineage]:
+    """Return the columns, the items and the lineage of the reference. Without a reference, the items are speech."""
+    if not request.has_reference:
+        return SPEECH_VIEW, (), Lineage()
+    with datasets.scan(session, source, request.columns, publishes=True) as table:
+        columns = infer_columns(
+            table, text_bytes=request.text_bytes, image_size=request.image_size, wants=request.wants
+        )
+        view = RowView(columns)
+        places, examples = zip(*complete_items(table, view), strict=True)
+        return view, examples, table.lineage_of(places)
 
 
 def add_model(ipfs: IpfsClient, name: str, files: Mapping[str, Path]) -> PinnedModel:
@@ -154,23 +183,31 @@ def escrow_reward(
 
 
 def quote_campaign(
-    client: ChainClient, request: CampaignRequest, empty: Capacity, prompt_count: int = 0, examples: Sequence[Item] = ()
+    client: ChainClient, request: CampaignRequest, capacity: Capacity, wanted: int, *, is_invited_only: bool
 ) -> tuple[Offer, CampaignTerms, int]:
     """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
+
+    Args:
+        client: The sponsor's connection to the chain.
+        request: What the sponsor asks for.
+        capacity: The result of `plan_capacity`.
+        wanted: The number of items to pay for.
+        is_invited_only: Whether strangers are refused.
 
     Raises:
         HydraError: The contracts or the validators would refuse them.
     """
     parse = client.currency.parse
-    reward = positive_amount(request.reward, client.currency)
-    wanted = max(prompt_count or empty.reference_items, MIN_DEFAULT_ITEMS) if request.items is None else request.items
-    capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
+    if request.reward == "" and client.rpc.host_key is None:
+        raise InvalidOptionError("--reward is missing", remedy=f"pass the tokens that you pay for {wanted:,} items")
+    default_reward = max(wanted, MIN_DEFAULT_ITEMS) * client.currency.unit // _ITEMS_PER_CREDIT
+    reward = default_reward if request.reward == "" else positive_amount(request.reward, client.currency)
     fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
     bond = default_bond(client) if request.bond == "" else parse(str(request.bond))
     window = request.window or default_window(client, capacity.window)
     offer = Offer(reward, fee, request.commit_seconds or spare_seconds(client, DEFAULT_SECONDS), window)
     price = max(1, (reward - fee) // wanted)
-    fee_items = TABLE_FEE_ITEMS if empty.view.modality == "tabular" else FEE_ITEMS
+    fee_items = TABLE_FEE_ITEMS if capacity.view.modality == "tabular" else FEE_ITEMS
     stranger_fee = min(fee_items * price, reward // STRANGER_FEE_DIVISOR)
     terms = CampaignTerms(
         price=price,
@@ -179,7 +216,7 @@ def quote_campaign(
         bond=bond,
         max_total_items=capacity.max_total_items,
         stranger_fee=max(stranger_fee, client.submissions.min_submission_fee()),
-        invited_only=_is_invited_only(request, empty, prompt_count, examples),
+        invited_only=is_invited_only,
     )
     capacity.check(window)
     capacity.check_ceilings(client.ceilings)
@@ -188,8 +225,11 @@ def quote_campaign(
     return offer, terms, price
 
 
-def _is_invited_only(request: CampaignRequest, empty: Capacity, prompt_count: int, examples: Sequence[Item]) -> bool:
-    """By default, strangers are admitted only where validators can tell their work from junk and from copies."""
+def needs_invitations(request: CampaignRequest, empty: Capacity, prompt_count: int, examples: Sequence[Item]) -> bool:
+    """Return whether a campaign refuses strangers. Raises InvalidPolicyError if it has too few prompts for them.
+
+    By default, strangers are admitted only where validators can tell their work from junk and from copies.
+    """
     if request.invited_only is None:
         is_unchecked = reference.has_unchecked_transcripts(empty.view, examples, has_encoder=bool(empty.model_bytes))
         return bool(is_unchecked or empty.view.unchecked_columns or prompt_count)
@@ -237,7 +277,7 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
         f"it is open for {format_wait(offer.duration)}; the pay and your dataset follow within "
         f"about {format_wait(seconds_until_pay(client, offer))}"
     )
-    if not has_private_reference(client, policy):
+    if any(policy.reference_counts) and not has_private_reference(client, policy):
         session.note("reference: anybody in this network can read all of it, and phones show some of it as examples")
     session.note(describe_readers(client))
     session.note(f"license: {policy.license}; contributors can withdraw their items from later jobs, even once paid")

@@ -175,11 +175,13 @@ def _manifest(client: ChainClient, host: Host, campaign: int, policy: CampaignPo
     )
     if not entries:
         raise _failure(client, campaign, "nothing was accepted")
-    reference = Cid.parse(policy.reference)
+    reference = None
+    if policy.reference:
+        payload = Cid.parse(policy.reference)
+        count = len(load_reference(host.ipfs, policy.columns, payload))
+        reference = Reference(payload, count, policy.reference_lineage)
     return Manifest(
-        reference=Reference(
-            reference, len(load_reference(host.ipfs, policy.columns, reference)), policy.reference_lineage
-        ),
+        reference=reference,
         columns=policy.columns,
         license=policy.license,
         consent=policy.consent,

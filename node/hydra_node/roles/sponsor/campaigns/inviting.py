@@ -6,9 +6,10 @@ from dataclasses import replace
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.documents import campaign_terms
+from hydra_node.protocol.campaigns.documents import campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitation_of
 from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, wanted_items
+from hydra_node.roles.participant.datasets import with_peers
 from hydra_node.roles.participant.invitation_links import key_of, new_link
 from hydra_node.session.session import Session
 
@@ -40,6 +41,13 @@ def _equal_share(client: ChainClient, campaign: int, people: int) -> int:
     return max(1, free_items(client.history, campaign) // shares)
 
 
+def _answerable(session: Session, campaign: int, share: int) -> int:
+    """Lower a `share` of the items to the number of prompts, since a person is paid for one answer to each."""
+    source = policy_source(session.signer.history, campaign)
+    policy = with_peers(session, lambda ipfs: download_policy(ipfs, *source), session.signer)
+    return min(share, policy.prompts.count) if policy.prompts else share
+
+
 def invite_group(
     session: Session, campaign: int, count: int, max_items: int | None, gateway: str
 ) -> list[CampaignInvitation]:
@@ -49,7 +57,7 @@ def invite_group(
         raise HydraError(f"cannot make {count} links at once", expected=f"1 to {_KEYS_PER_TRANSACTION}")
     client = session.signer
     if max_items is None:
-        max_items = _equal_share(client, campaign, count)
+        max_items = _answerable(session, campaign, _equal_share(client, campaign, count))
     links = [new_link(campaign, gateway) for _ in range(count)]
     keys = [key_of(link, campaign).address for link in links]
     made = invite(client, campaign, keys, max_items, is_link=True)
@@ -65,7 +73,7 @@ def invite_one(
     client = session.signer
     if max_items is None:
         client.history.refresh()
-        max_items = max(1, wanted_items(client.history, campaign) // USUAL_GROUP)
+        max_items = _answerable(session, campaign, max(1, wanted_items(client.history, campaign) // USUAL_GROUP))
     if address is None:
         return invite_group(session, campaign, 1, max_items, gateway)[0]
     return invite(client, campaign, [session.address_of(address)], max_items)[0]

@@ -2,6 +2,7 @@
 
 import dataclasses
 import math
+from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -9,24 +10,31 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from hydra_node.datasets import audio, items
-from hydra_node.datasets.columns import Column, abbreviate
-from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.columns import Column, abbreviate, with_role
+from hydra_node.datasets.errors import InvalidDataError, no_effect
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.archives import reading
 from hydra_node.datasets.readers.formats import File, SourceContext
 from hydra_node.datasets.readers.frames import Frame, to_frame
 from hydra_node.datasets.readers.table import Table
-from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, check_supplied
+from hydra_node.datasets.splitting import DEFAULT_SHARE
+from hydra_node.protocol.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, check_supplied
 from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES, Prompts
-from hydra_node.protocol.campaigns.reading import to_items
+from hydra_node.protocol.campaigns.reading import MIN_RECORDING_SECONDS, located_items
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.participant import datasets
+from hydra_node.roles.sponsor.campaigns.inviting import USUAL_GROUP
+from hydra_node.roles.sponsor.campaigns.sentences import clip_seconds, reading_seconds, screen_sentences
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
 _TEXT_KINDS = ("text", "messages")
 _LEAST_ANSWER_BYTES = 1000  # if the examples are too few to show how long an answer can be
+_SHOWN_SENTENCES = 3  # of each finding
+_RECORDING = Column("audio", "audio", shape=(MIN_RECORDING_SECONDS * audio.SAMPLE_RATE,))
+SPEECH_VIEW = RowView((_RECORDING, Column("text", "text", "completion", shape=(_LEAST_ANSWER_BYTES,))))
+"""The columns of a campaign without a reference, before they are fitted to its sentences."""
 
 
 def open_prompts(
@@ -37,11 +45,12 @@ def open_prompts(
     reference: Sequence[Item],
     *,
     publishes: bool,
+    details: bool = False,
 ) -> Prompts:
-    """Open the value of `--prompts`, and call `read_prompts`. `options` are those of the reference."""
+    """Open the value of `--prompts`, and call `read_prompts`. `options` are those of the `reference`, if any."""
     if isinstance(source, str) and source.lower().endswith(".txt"):
-        source = _read_lines(source, options.encoding, session.note)
-    own = ReadOptions(image=options.image, personal_data=options.personal_data)
+        source = _read_lines(source, options.encoding, session.note, keep_blank=view.modality == "audio")
+    own = ReadOptions(image=options.image, personal_data=options.personal_data) if reference else options
     with datasets.scan(session, source, own, publishes=publishes) as table:
         if publishes and table.lineage.origins:
             # An answer repeats its prompt, and has only its own submission as its origin.
@@ -49,24 +58,32 @@ def open_prompts(
                 "a campaign's items cannot be prompts, because their contributors could no longer withdraw them",
                 remedy="if they have agreed to that, save the items with `hydra-node dataset pull`, and name the file",
             )
-        return read_prompts(table, view, reference)
+        return read_prompts(table, view, reference, details=details)
 
 
-def read_prompts(table: Table, view: RowView, reference: Sequence[Item]) -> Prompts:
+def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, details: bool = False) -> Prompts:
     """Return the prompts in a table, whose columns are those that the sponsor supplies.
 
     Args:
         table: The prompts.
         view: The columns of the reference. The result's `view` replaces it, and has room for the longest prompt.
-        reference: The answered examples.
+        reference: The answered examples. Sentences to read aloud need none.
+        details: Whether to report every sentence that is left out or doubted.
 
     Raises:
         HydraError: The table has none or all of the reference's columns, or is too large.
     """
     sources = _find_supplied(table, view.columns)
+    if not (sources or reference):
+        remedy = "give it the heading 'sentence', or save the sentences in a .txt file, one on each line"
+        raise InvalidDataError(f"{table.name} has no column of sentences", remedy=remedy)
     check_supplied(view.columns, sources)
     supplied = [replace(_unbounded(each), name=sources[each.name]) for each in view.columns if each.name in sources]
-    found = to_items(table, supplied)
+    located = located_items(table, supplied)
+    found = [item for _, item in located]
+    if sentences := Prompts(view, tuple(sources), tuple(found)).sentences:
+        kept = _screen(table, [place for place, _ in located], sentences, details=details)
+        found = [found[index] for index in kept]
     # A file may be sorted by topic or class. In this order, everybody gets a fair sample and no hint.
     posted = tuple(sorted(set(found), key=items.item_hash))
     if len(posted) < len(found):
@@ -87,14 +104,60 @@ def read_prompts(table: Table, view: RowView, reference: Sequence[Item]) -> Prom
     return Prompts(fitted, prompts.names, posted)
 
 
-def _read_lines(name: str, encoding: str, report: Report) -> Frame:
-    """Read one prompt from each line. For training, a text file is read in passages instead."""
+def count_recordings(prompts: Prompts, hours: float, report: Report) -> int:
+    """Return how many recordings fill the `hours`, and say how often each sentence is then read.
+
+    Raises:
+        InvalidDataError: The prompts are not sentences to read aloud.
+    """
+    if not prompts.sentences:
+        raise no_effect("--hours", "sentences to read aloud")
+    mean_seconds = sum(map(reading_seconds, prompts.sentences)) / len(prompts)
+    wanted = max(math.ceil(3600 * hours / mean_seconds), MIN_ITEMS)
+    readings = wanted / len(prompts)
+    report(f"{hours:g} h take {wanted:,} recordings of about {mean_seconds:.0f} s: {readings:.1f} of each sentence")
+    # With more readings than the usual group has test speakers, those would run out of test sentences.
+    enough = math.ceil(wanted / (DEFAULT_SHARE * USUAL_GROUP))
+    if len(prompts) < enough:
+        report(f"WARNING: the file is too short for {hours:g} h from {USUAL_GROUP} people: write {enough:,} sentences")
+        report(f"  nobody reads a sentence twice, so with this file you need at least {math.ceil(readings):,} people")
+    return wanted
+
+
+def _screen(table: Table, places: Sequence[str], sentences: Sequence[str], *, details: bool) -> list[int]:
+    """Name the sentences that are left out or doubted, and return the indices of those to post."""
+    kept = []
+    named = defaultdict(list)
+    unit = "line" if table.name.lower().endswith(".txt") else "row"  # a text file was read as a table
+    for index, finding in enumerate(screen_sentences(sentences)):
+        if finding and sentences[index].strip():
+            place = places[index].rpartition(", ")[2].replace("row", unit)
+            named[finding].append(f"  {place}: {abbreviate([sentences[index]])}")
+        if not (finding and finding.is_left_out):
+            kept.append(index)
+    for finding, lines in named.items():
+        shown = lines if details else lines[:_SHOWN_SENTENCES]
+        verdict = "left out" if finding.is_left_out else "kept, but people may read them in different ways"
+        more = "; --details lists all" if len(shown) < len(lines) else ""
+        table.report(f"sentences that {finding} ({len(lines):,}): {verdict}{more}")
+        for line in shown:
+            table.report(line)
+    if not kept:
+        raise InvalidDataError(f"{table.name} has no sentence to read", remedy="write one short sentence on each line")
+    return kept
+
+
+def _read_lines(name: str, encoding: str, report: Report, *, keep_blank: bool) -> Frame:
+    """Read one prompt from each line. With `keep_blank`, the rows have the numbers of their lines.
+
+    For training, a text file is read in passages instead.
+    """
     with reading(name):
         file = File(Path(name).expanduser(), name, SourceContext(report, encoding, ""))
         if file.path.stat().st_size > MAX_PROMPTS_BYTES:
             raise ValueError(f"it exceeds {MAX_PROMPTS_BYTES:,} bytes")
-        lines = [line.strip() for line in file.path.read_text(file.encoding).splitlines()]
-    texts = pa.array([line for line in lines if line], pa.string())
+        lines = [line.strip() for line in file.path.read_text(file.encoding).rstrip().split("\n")]
+    texts = pa.array([line for line in lines if line or keep_blank], pa.string())
     return dataclasses.replace(to_frame(pa.table({"text": texts})), name=name)
 
 
@@ -103,6 +166,10 @@ def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
     filled = [name for name, profile in table.profiles.items() if set(+profile.counts) - {"placeholder"}]
     by_spelling = {name.casefold(): name for name in filled}
     sources = {each.name: by_spelling[each.name.casefold()] for each in columns if each.name.casefold() in by_spelling}
+    # Common Voice calls the column "sentence", and has others beside it.
+    transcript = table.options.completion or table.options.text or by_spelling.get("sentence")
+    if not sources and transcript and RowView(tuple(columns)).modality == "audio":
+        return {column.name: transcript for column in with_role(columns, "completion")}
     if sources or len(filled) != 1:
         return sources
     # A list of sentences or a folder of photos has no heading to go by.
@@ -110,6 +177,8 @@ def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
     wanted_kind = kind if kind in ("image", "audio") else "text"
     for column in columns:
         if column.kind == wanted_kind and column.role in ("input", "prompt", "completion"):
+            if table.name.lower().endswith((".csv", ".tsv")):
+                table.report(f"the first line, {abbreviate(filled)}, is a heading; if it is a prompt, add one above it")
             return {column.name: filled[0]}
     return {}
 
@@ -136,6 +205,8 @@ def _with_room(column: Column, prompts: Prompts, reference: Sequence[Item]) -> C
         needed = max(len(items.parse(prompts.columns, each)[column.name]) for each in prompts.posted)
     elif column in prompts.columns:
         needed = max(len(items.split(prompts.columns, each)[column.name] or b"") for each in prompts.posted)
+    elif column.kind == "audio" and prompts.sentences:
+        needed = clip_seconds(prompts.sentences) * audio.SAMPLE_RATE
     else:
         # A longer sentence takes longer to read or to translate.
         longest_example = max(len(prompts.prompt_in(item)) for item in reference)

@@ -47,17 +47,23 @@ def plan_checks(
 ) -> tuple[tuple[str, ...], dict[str, tuple[str, dict[str, Path]]]]:
     """Return the accepted languages and the result of `locate_models`, and say what stays unchecked.
 
-    Both are empty if the reference is too small for any check. Raises HydraError.
+    Both are empty if the reference is too small for any check, except for speech, which is measured without one.
+    Raises HydraError.
     """
-    if options.has_prompts and is_too_small(view, reference):
-        junk = "the wrong words" if view.modality == "audio" else "noise"
-        note(f"WARNING: with fewer than {MIN_REFERENCE} answered examples, every answer is paid unchecked, even {junk}")
+    is_unjudged = options.has_prompts and is_too_small(view, reference)
+    if view.modality == "audio":
+        located = locate_models(view, options.encoder, options.language_model, note)
+        if is_unjudged:
+            note("a recording is paid even if it has the wrong words, so review the recordings before you use them")
+        else:
+            note_unchecked(note, view, reference, ())
+            _note_transcripts(note, list(transcript_classes(view, reference)) if located else [])
+        return tuple(declared), located
+    if is_unjudged:
+        note(f"WARNING: with fewer than {MIN_REFERENCE} answered examples, every answer is paid unchecked, even noise")
         return (), {}
     languages = note_unchecked(note, view, reference, declared).languages
-    located = locate_models(view, options.encoder, options.language_model, note, languages)
-    if view.modality == "audio":
-        _note_transcripts(note, list(transcript_classes(view, reference)) if located else [])
-    return languages, located
+    return languages, locate_models(view, options.encoder, options.language_model, note, languages)
 
 
 def locate_models(
@@ -93,7 +99,7 @@ def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: Ro
 def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> Abstention:
     """Say which columns, classes and languages go unchecked. Raises HydraError for a `declared` language."""
     if declared and view.modality != "text":
-        raise no_effect("--language", "texts")
+        raise no_effect("--language", "texts or speech")
     check_codes(declared)
     abstention = Abstention.of(view, reference, declared)
     thin = [name for label, name in enumerate(view.class_names) if label in abstention.thin_classes]

@@ -1,5 +1,6 @@
 """What a sponsor asks of a data campaign."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated
@@ -29,11 +30,19 @@ class ScoringOptions(Options):
     grayscale, words or mentions. The title is optional, as is the bonus, which invited contributors earn within
     the amount of their invitation. Naming a class also declares it, if the reference has no example."""
     languages: Annotated[Sequence[str], Flag("--language")] = ()
-    """ISO 639 codes of languages to accept besides those of the reference, such as "sw"."""
+    """ISO 639 codes of languages to accept besides those of the reference, such as "sw". For speech, any code of
+    two or three letters, which names the language in the dataset."""
     encoder: str = ""
     """Model that compares items, "multilingual" or "none". Default: DINOv2, MiniLM or Whisper."""
     language_model: str = ""
     """Model that finds word salad, or "none". Default: distilgpt2."""
+    details: bool = False
+    """List all sentences that are left out or doubted, and not only the first of each kind."""
+
+    def _validate(self) -> None:
+        for code in self.languages:
+            if not re.fullmatch("[a-z]{2,3}", code):
+                raise InvalidOptionError(f"invalid --language {code!r}", expected="an ISO 639 code, such as sw or mdw")
 
     @property
     def has_prompts(self) -> bool:
@@ -46,13 +55,16 @@ class CampaignRequest(ScoringOptions):
     """A call for data. Amounts are tokens, such as 1000 or "0.5 USDC"."""
 
     reference: Annotated["Source", COMMON] = ""
-    """Required: clean examples, which define an item and become public. A file, folder, hub dataset, CID or campaign:N
-    with at least 22 distinct items, and better 120 or more. With prompts, one answered example is enough.
+    """Clean examples, which define an item and become public. A file, folder, hub dataset, CID or campaign:N with at
+    least 22 distinct items, and better 120 or more. With prompts, one is enough, and with `hours` none is needed.
 
     It may also be a DataFrame, a `datasets.Dataset`, a `Campaign` or a `Dataset`.
     """
-    reward: Annotated[Amount, COMMON]
-    """Tokens to escrow, such as 1000. What is not spent is refunded."""
+    hours: Annotated[float | None, Meta(gt=0, le=1000), COMMON] = None
+    """Hours of speech to collect, from people who read the `prompts` aloud."""
+    reward: Annotated[Amount, COMMON] = ""
+    """Tokens to escrow, such as 1000. What is not spent is refunded. Required on a public chain. Default on a hosted
+    network: a quarter of a credit for each item."""
     title: Annotated[str, COMMON] = "training data"
     """Short description of the requested data."""
     instructions: Annotated[str, COMMON] = ""
@@ -69,7 +81,7 @@ class CampaignRequest(ScoringOptions):
     """Statement that contributors must accept."""
     items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None
     """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
-    Default: the number of prompts or else of reference items, or 100 if that is more."""
+    Default: as many as fill the `hours`, or else the number of prompts or of reference items, but at least 100."""
     invited_only: Annotated[bool | None, Flag("--invited-only/--open")] = None
     """Accept submissions only from invited contributors, or from anybody. Default: open, unless validators cannot
     check a column or there are prompts."""
@@ -89,19 +101,28 @@ class CampaignRequest(ScoringOptions):
     request_id: str = ""
     """Repeating a request resumes its campaign. To escrow a second reward, give a new name here."""
 
+    @property
+    def has_reference(self) -> bool:
+        """Whether `reference` is given."""
+        return _is_given(self.reference)
+
     def _validate(self) -> None:
         from hydra_node.roles.sponsor.campaigns.names import check_source  # --help should not wait for pyarrow
 
+        super()._validate()
         check_source("reference", self.reference)
         check_source("prompts", self.prompts)
-        if not _is_given(self.reference):
+        if self.hours and not self.has_prompts:
+            raise InvalidOptionError("--hours needs sentences to read", remedy="pass a file of them as --prompts")
+        if not (self.has_reference or self.hours):
             remedy = "pass clean examples of what you want"
             if self.has_prompts:
                 remedy = (
-                    "answer at least one prompt yourself, and pass that; for speech, it is a folder with your "
-                    "recording and a metadata.csv that has the columns file_name and text"
+                    "answer at least one prompt yourself, and pass that; to have sentences read aloud, pass --hours"
                 )
             raise InvalidOptionError("--reference is missing", remedy=remedy)
+        if not self.has_reference and (self.text_bytes or self.image_size):
+            raise InvalidOptionError("--text-bytes and --image-size have no effect without --reference")
 
 
 def _is_given(source: "Source") -> bool:

@@ -16,6 +16,7 @@ from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric
 from hydra_node.evaluation.results import Assessment
@@ -24,7 +25,6 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.free_model import FREE_MODEL_FILE, FreeMethod
 from hydra_node.models.recipe import ADAPTER_FOLDER, RECIPE_FILE, ModuleRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
-from hydra_node.models.splitting import split_dataset
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
 from hydra_node.system import filesystem

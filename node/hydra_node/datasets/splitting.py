@@ -1,4 +1,4 @@
-"""Decide which rows a job holds out for validation.
+"""Decide which rows a job holds out for validation, and which recordings a published dataset offers as its test.
 
 A random split changes whenever a row is added. A later job would then train on rows that scored an earlier one, and
 their scores could not be compared. So each row gets a key, which is a hash of its input, and a row is held out if its
@@ -7,6 +7,10 @@ rows with the same input always land on the same side.
 
 A speech recognizer must work for new voices and new sentences. `_split_speech` therefore applies the same rule to
 speakers and to transcripts, instead of to recordings.
+
+If several people read each sentence, that wastes a fifth of the recordings, which have a held-out voice or a held-out
+sentence, but not both. A campaign avoids this by giving the *test sentences*, which `is_test_sentence` names, only to
+a tenth of its people. No list of those people is needed afterwards, because their recordings show who they are.
 """
 
 import hashlib
@@ -19,13 +23,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from hydra_node.compute.data.sampler import Indices
-from hydra_node.datasets import sharded
+from hydra_node.datasets import sharded, unicode
 from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import Column, Row, with_role
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.readers.values import name_of
-from hydra_node.models.options import InvalidRequestError
 from hydra_node.system.terminal import pluralize
 
 DEFAULT_SHARE = 0.1
@@ -35,6 +38,7 @@ MIN_SENTENCES = 30
 """Fewer different transcripts are a closed set, such as digits or commands, all of which the model must learn."""
 _EXCESS_SHARE = 0.25  # by which the held-out rows may exceed their intended share, since copies come as a whole
 _CHANCE_DEVIATIONS = 3.5  # which one honest dataset in thousands exceeds
+_MIN_TEST_CLIPS = 4  # fewer test sentences may have come to a speaker by chance
 _GREETING_CHARACTERS = 12
 _UNSTABLE = "adding rows can change which ones are held out, so this score cannot be compared with another job's"
 
@@ -56,8 +60,8 @@ class Split:
     """
 
     keys: Keys
-    training: Indices
-    validation: Indices
+    training: NDArray[np.int64]
+    validation: NDArray[np.int64]
     caveat: str = ""
     speakers: int = 0
     speaker_names: Sequence[str] = ()
@@ -71,17 +75,38 @@ def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
         share: The fraction of the rows to hold out, or None for a tenth. The actual fraction varies by chance.
 
     Raises:
-        InvalidRequestError: A `share` is given, but all rows have the same input.
+        InvalidDataError: A `share` is given, but all rows have the same input.
     """
     if any(column.kind == "audio" for column in with_role(data.columns, "input")):
         clips, sentences, names = _read_speech(data)
-        speakers = np.array([_hash(_fold(name)) for name in names], np.uint64)
-        return replace(_split_speech(clips, sentences, speakers, share), speaker_names=names)
+        return replace(_split_speech(clips, sentences, _speaker_keys(names), share), speaker_names=names)
     inputs = [column for column in data.columns if column.role in ("input", "prompt")]
     # A pretrained model reads only the texts or photos, so rows that differ in nothing else are copies to it.
     media = [column for column in inputs if column.kind in ("text", "messages", "image")]
     columns = sorted(media or inputs, key=lambda column: column.name)
     return split_by_keys(np.fromiter((_input_key(columns, row) for row in data), np.uint64), share)
+
+
+def split_for_publishing(data: sharded.DatasetReader) -> Split:
+    """Split recordings so that the two parts share no speaker and no sentence. All rows are read once.
+
+    The result is that of `split_dataset` wherever that meets the condition. Unlike a job, this function also holds out
+    one of only two speakers, and a part of a closed set of phrases.
+
+    Returns:
+        A split whose `validation` rows are the test split. Some rows may be in neither part. If no such split exists,
+        as with one speaker, all rows are for training.
+    """
+    clips, sentences, names = _read_speech(data)
+    speakers = _speaker_keys(names)
+    can_differ = len(np.unique(speakers)) > 1 and len(np.unique(sentences)) > 1
+    split = _split_voices(clips, sentences, speakers, DEFAULT_SHARE) if can_differ else None
+    return replace(split or split_by_keys(clips, 0), speaker_names=names)
+
+
+def is_test_sentence(sentence: str) -> bool:
+    """Return whether a sentence is among the tenth that is kept for testing. Case and punctuation do not count."""
+    return _sentence_key([sentence]) / 2**64 < DEFAULT_SHARE
 
 
 def split_by_keys(keys: Keys, share: float | None) -> Split:
@@ -140,7 +165,7 @@ def _hold_out_by_count(keys: Keys, wanted: int, *, is_required: bool) -> NDArray
     distinct, sizes = np.unique(keys, return_counts=True)
     if len(distinct) < 2:
         if is_required:
-            raise InvalidRequestError(
+            raise InvalidDataError(
                 "nothing can be held out, because all samples have the same input or come from one row",
                 remedy="divide the data into several rows, or pass --validation-split 0",
             )
@@ -163,22 +188,50 @@ def _split_speech(clips: Keys, sentences: Keys, speakers: Keys, share: float | N
     caveats = ["the few different sentences were also trained on"] * is_closed_set
 
     if len(np.unique(speakers)) >= MIN_SPEAKERS:
-        is_new_voice = np.isin(np.arange(len(clips)), split_by_keys(speakers, share).validation)
-        is_trained = ~is_new_voice
-        is_held_out = is_new_voice
-        if not is_closed_set:
-            # Many speakers read the same sentences. Those that are held out by their key are not trained on in any
-            # voice, and a new voice is scored only on sentences that the training does not contain.
-            is_reserved = np.isin(sentences, sentences[by_text.validation])
-            is_trained = is_trained & ~(is_reserved & np.isin(sentences, sentences[is_new_voice]))
-            is_held_out = is_new_voice & ~np.isin(sentences, sentences[is_trained])
-        if is_held_out.any() and is_trained.any():
-            caveats.append(_UNSTABLE)
-            voices = len(np.unique(speakers[is_held_out]))
-            return replace(_split_of(clips, is_trained, is_held_out), caveat="; ".join(caveats), speakers=voices)
+        by_voice = _split_voices(clips, None if is_closed_set else sentences, speakers, share)
+        if by_voice:
+            return replace(by_voice, caveat="; ".join(filter(None, [*caveats, by_voice.caveat])))
 
     caveats += ["the held-out speakers were also trained on, so new voices will do worse", by_text.caveat]
     return replace(by_text, caveat="; ".join(filter(None, caveats)))
+
+
+def _split_voices(clips: Keys, sentences: Keys | None, speakers: Keys, share: float | None) -> Split | None:
+    """Hold out whole speakers, on other `sentences` if those are given. Return None if a part would be empty."""
+    is_new_voice = np.isin(np.arange(len(clips)), split_by_keys(speakers, share).validation)
+    is_trained, is_held_out, caveat = ~is_new_voice, is_new_voice, _UNSTABLE
+    if sentences is not None:
+        is_reserved = sentences / 2**64 < DEFAULT_SHARE
+        is_planned = _find_test_voices(sentences, speakers, is_reserved)
+        if is_planned.any() and share in (None, DEFAULT_SHARE):
+            is_new_voice, caveat = is_planned, ""
+        else:
+            is_reserved = np.isin(sentences, sentences[split_by_keys(sentences, share).validation])
+            if is_new_voice.any() and not is_reserved[is_new_voice].any():
+                is_reserved = sentences == sentences[is_new_voice].min()  # or there might be nothing to score
+        # Many speakers read the same sentences. The reserved ones are not trained on in any voice, and a new voice is
+        # scored only on sentences that the training does not contain.
+        is_trained = ~is_new_voice & ~(is_reserved & np.isin(sentences, sentences[is_new_voice]))
+        is_held_out = is_new_voice & ~np.isin(sentences, sentences[is_trained])
+    if not (is_held_out.any() and is_trained.any()):
+        return None
+    voices = len(np.unique(speakers[is_held_out]))
+    return replace(_split_of(clips, is_trained, is_held_out), caveat=caveat, speakers=voices)
+
+
+def _find_test_voices(sentences: Keys, speakers: Keys, is_reserved: NDArray[np.bool_]) -> NDArray[np.bool_]:
+    """Mark the rows of the speakers to whom a campaign has given the test sentences. Other data gets no mark.
+
+    Such a speaker has read more than its share of the test sentences. So has every second speaker of other data, but
+    only in a campaign do the remaining speakers have next to none. One contributor cannot fake that.
+    """
+    _, speaker_of_row, clip_counts = np.unique(speakers, return_inverse=True, return_counts=True)
+    test_counts = np.bincount(speaker_of_row, weights=is_reserved)
+    fair_share = len(np.unique(sentences[is_reserved])) / len(np.unique(sentences))
+    is_test_speaker = (test_counts > fair_share * clip_counts) & (test_counts >= _MIN_TEST_CLIPS)
+    is_test_voice: NDArray[np.bool_] = is_test_speaker[speaker_of_row]
+    is_planned = is_test_voice.mean() < 1 / 2 and is_reserved[~is_test_voice].mean() < DEFAULT_SHARE / 4
+    return is_test_voice & is_planned
 
 
 def _read_speech(data: sharded.DatasetReader) -> tuple[Keys, Keys, list[str]]:
@@ -190,11 +243,19 @@ def _read_speech(data: sharded.DatasetReader) -> tuple[Keys, Keys, list[str]]:
     names = []
     for row, contributor in zip(data, data.contributors(), strict=False):
         speaker = name_of(named[0], row[named[0].name]) if named else ""
-        words = [_without_punctuation(str(row[column.name] or "")) for column in transcripts]
-        keys.append((_input_key(recordings, row), _hash(*map(_fold, words))))
+        texts = [str(row[column.name] or "") for column in transcripts]
+        keys.append((_input_key(recordings, row), _sentence_key(texts)))
         names.append(speaker or contributor)
     clips, sentences = np.array(keys, np.uint64).T
     return clips, sentences, names
+
+
+def _sentence_key(texts: Sequence[str]) -> int:
+    return _hash(*(_fold(_without_punctuation(text)) for text in texts))
+
+
+def _speaker_keys(names: Sequence[str]) -> Keys:
+    return np.array([_hash(_fold(name)) for name in names], np.uint64)
 
 
 def _input_key(columns: Sequence[Column], row: Row) -> int:
@@ -235,7 +296,7 @@ def _without_punctuation(text: str) -> str:
 
 def _fold(text: str) -> bytes:
     """Encode a text without the differences of case, spacing and Unicode form, which many tokenizers ignore."""
-    return " ".join(unicodedata.normalize("NFKC", text).casefold().split()).encode(errors="replace")
+    return " ".join(unicode.normalize("NFKC", text, portable=False).casefold().split()).encode(errors="replace")
 
 
 def _hash(*parts: bytes) -> int:

@@ -1,13 +1,21 @@
 """Whether a row is held out follows from its content, so that the scores of two jobs can be compared."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import numpy as np
 import pytest
 
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.models.splitting import Split, describe_split, split_by_keys, split_dataset
+from hydra_node.datasets.splitting import (
+    Split,
+    describe_split,
+    is_test_sentence,
+    split_by_keys,
+    split_dataset,
+    split_for_publishing,
+)
+from hydra_node.protocol.campaigns.assignment import ANSWERED, ReaderPlace, most_needed
 from tests.support.ipfs.datasets import Memory, create, write_files
 
 SPEECH = (Column("audio", "audio"), Column("text", "text", "completion"), Column("client_id", "text", "unused"))
@@ -90,3 +98,59 @@ def test_a_contributor_cannot_craft_rows_that_fill_the_validation_split() -> Non
     crafted = random.integers(2**60, size=90, dtype=np.uint64)
     split = split_by_keys(np.concatenate([honest, crafted]), None)
     assert np.mean(split.validation >= len(honest)) < 0.2 and "cannot be compared" in split.caveat
+
+
+def read_in_a_campaign(people: int, sentences: int, clips: int, absent: Collection[int] = ()) -> np.ndarray:
+    """Return the speaker and the sentence (clips, 2) of what a group reads, who take turns with five prompts each."""
+    test_indices = {each for each in range(sentences) if is_test_sentence(f"Sentence {each}.")}
+    has_read = np.zeros((people, sentences), bool)
+    for _ in range(clips // people // 5):
+        for person in set(range(people)).difference(absent):
+            counts = (2 * has_read.sum(axis=0)).clip(max=ANSWERED - 1)
+            own = np.where(has_read[person], ANSWERED, counts).astype(np.uint8).tobytes()
+            has_read[person, most_needed(own, ReaderPlace.of_invitation(person, people), 5, (), test_indices)] = True
+    return np.argwhere(has_read)
+
+
+def splits_of(pairs: np.ndarray) -> tuple[Split, Split]:
+    """Return the split of a job and that of an export, after checking that the latter shares nothing."""
+    ipfs = Memory()
+    data = sharded.open_dataset(ipfs, sharded.write(ipfs, SPEECH, recordings(pairs.tolist()), license_name="none"))
+    published = split_for_publishing(data)
+    trained, tested = pairs[published.training], pairs[published.validation]
+    assert set(trained[:, 0]).isdisjoint(tested[:, 0]) and set(trained[:, 1]).isdisjoint(tested[:, 1])
+    return split_dataset(data, None), published
+
+
+@pytest.mark.parametrize(
+    ("people", "sentences", "most_unused"), [(30, 3000, 0), (30, 200, 0.02), (30, 50, 0.1), (60, 100, 0.02)]
+)
+def test_a_campaigns_recordings_are_split_with_little_waste(people: int, sentences: int, most_unused: float) -> None:
+    pairs = read_in_a_campaign(people, sentences, 600)
+    job, published = splits_of(pairs)
+    assert np.array_equal(job.training, published.training) and np.array_equal(job.validation, published.validation)
+    assert job.speakers == people // 10 and not job.caveat
+    assert len(job.training) == 540 and len(job.training) + len(job.validation) >= (1 - most_unused) * 600
+    readings = np.bincount(pairs[:, 1], minlength=sentences)
+    assert readings.max() <= 2 * np.ceil(600 / sentences)
+    assert readings.min() > 0 or sentences > 600
+
+
+@pytest.mark.parametrize(("people", "absent"), [(2, ()), (3, ()), (8, (4,))], ids=["two", "three", "no test speaker"])
+def test_a_group_without_a_test_speaker_can_still_publish_a_test_split(people: int, absent: tuple[int, ...]) -> None:
+    pairs = read_in_a_campaign(people, 60, 240, absent)
+    _, published = splits_of(pairs)
+    assert len(published.validation) and len(published.training) > 0.4 * len(pairs)
+    assert absent or len(set(pairs[:, 1])) == 60
+
+
+def test_one_speaker_publishes_no_test_split() -> None:
+    _, published = splits_of(np.array([(1, sentence) for sentence in range(50)]))
+    assert len(published.training) == 50
+
+
+def test_reading_only_test_sentences_does_not_make_a_stranger_the_test_speaker() -> None:
+    crafted = [(99, each) for each in range(1000, 1600) if is_test_sentence(f"Sentence {each}.")]
+    pairs = np.array([*((row // 20, row) for row in range(600)), *crafted])
+    job, _ = splits_of(pairs)
+    assert set(pairs[job.validation, 0]) != {99}

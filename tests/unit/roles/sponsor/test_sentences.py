@@ -1,0 +1,141 @@
+"""A file of sentences and a number of hours become a campaign's prompts and its size."""
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hydra_node import CampaignRequest, HydraError
+from hydra_node.chain.rpc.greeting import HostResources
+from hydra_node.datasets.audio import SAMPLE_RATE
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.protocol.campaigns.capacity import Capacity
+from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.roles.sponsor.campaigns.host_limits import plan_for_host
+from hydra_node.roles.sponsor.campaigns.prompts import SPEECH_VIEW, count_recordings, open_prompts
+from hydra_node.roles.sponsor.campaigns.sentences import SentenceFinding, reading_seconds, screen_sentences
+
+PLAIN = ["The rain has stopped.", "We, too, walked to the market.", '"Come in," said my aunt.']
+GIGABYTE = 10**9
+
+
+def post(file: Path, text: str, *, details: bool = False) -> tuple[Prompts, str]:
+    """Return the prompts of a file, and what the sponsor is told."""
+    file.write_text(text, encoding="utf-8")
+    notes: list[str] = []
+    session: Any = SimpleNamespace(note=notes.append)
+    prompts = open_prompts(session, str(file), ReadOptions(), SPEECH_VIEW, (), publishes=True, details=details)
+    return prompts, "\n".join(notes)
+
+
+@pytest.mark.parametrize(
+    ("sentence", "finding"),
+    [
+        ("the  RAIN has stopped", SentenceFinding.COPY),
+        ("* * *", SentenceFinding.NO_LETTERS),
+        ("and then it went on " * 20, SentenceFinding.TOO_LONG),
+        ("我们明天去市场" * 12, SentenceFinding.TOO_LONG),
+        ("She is ৪২ now.", SentenceFinding.NUMERAL),
+        ("Take ½ of it.", SentenceFinding.NUMERAL),
+        ("Ask Dr. Bello.", SentenceFinding.ABBREVIATION),
+        ("She works for the UN now.", SentenceFinding.ABBREVIATION),
+        ("Salt & pepper.", SentenceFinding.ABBREVIATION),
+        ("See www.example.org today.", SentenceFinding.ADDRESS),
+        ("Дождь кончился.", SentenceFinding.OTHER_SCRIPT),
+        ("Ọ̀rẹ́ mi ń bọ̀ ní ọ̀la.", None),
+        ("Oʻzbek tili, ǃkhoe and ŋa!", None),
+        ("It is so. We go now.", None),
+    ],
+)
+def test_a_sentence_is_judged_beside_the_rest(sentence: str, finding: SentenceFinding | None) -> None:
+    rest = [*PLAIN, *(f"They sell {each}." for each in ("rice", "fish", "yams"))]
+    assert screen_sentences([*rest, sentence]) == [*[None] * len(rest), finding]
+
+
+def test_one_sentence_takes_about_as_long_in_any_script() -> None:
+    translations = [
+        "Tomorrow we are going to the market together.",
+        "明天我们一起去市场买东西。",
+        "あしたはいっしょに市場へ行きます。",
+        "내일 우리는 함께 시장에 갑니다.",
+        "غدا سنذهب معا إلى السوق الكبير.",
+        "कल हम सब साथ में बाज़ार जा रहे हैं।",
+        "ነገ አብረን ወደ ገበያ እንሄዳለን።",
+    ]
+    assert all(3.5 < reading_seconds(each) < 6 for each in translations)
+    assert not any(finding for each in translations for finding in screen_sentences([each]))
+
+
+def test_findings_name_their_lines_and_no_sentence_is_changed(tmp_path: Path) -> None:
+    numbered = [f"Bus {number} is late." for number in range(5)]
+    text = "\r\n".join([PLAIN[0], "", PLAIN[0].upper(), "None", *numbered, "so long " * 300])
+    prompts, notes = post(tmp_path / "sentences.txt", text)
+    assert sorted(prompts.sentences) == sorted([PLAIN[0], "None", *numbered])
+    assert re.findall(r"line (\d+):", notes) == ["3", "5", "6", "7", "10"]
+    assert "have numerals (5)" in notes and "--details" in notes
+    assert "line 9: Bus 4 is late." in post(tmp_path / "sentences.txt", text, details=True)[1]
+
+
+@pytest.mark.parametrize(
+    ("name", "lines"),
+    [
+        ("one.csv", ["gbolohun", PLAIN[0], f'"{PLAIN[1]}"', '"""Come in,"" said my aunt."']),
+        ("one.tsv", ["sentence", *PLAIN]),
+        (
+            "validated_sentences.tsv",
+            ["sentence_id\tsentence\tsource", *(f"a{len(each)}\t{each}\tme" for each in PLAIN)],
+        ),
+    ],
+)
+def test_a_table_of_sentences_works_too(tmp_path: Path, name: str, lines: list[str]) -> None:
+    prompts, notes = post(tmp_path / name, "\n".join([*lines, lines[1]]))
+    assert sorted(prompts.sentences) == sorted(PLAIN) and "line 5:" in notes
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "reason"), [("a.txt", "1\n2\n...", "no sentence"), ("a.csv", "a,b\nx,y", "heading 'sentence'")]
+)
+def test_a_file_without_sentences_is_refused(tmp_path: Path, name: str, text: str, reason: str) -> None:
+    with pytest.raises(HydraError, match=reason):
+        post(tmp_path / name, text)
+
+
+@pytest.mark.parametrize("words", [1, 15, 33])
+def test_a_slow_reader_can_finish_the_longest_sentence(tmp_path: Path, words: int) -> None:
+    prompts, _ = post(tmp_path / "sentences.txt", "Yes\n" + "rain " * words)
+    seconds = prompts.answer_columns[0].shape[0] / SAMPLE_RATE
+    assert 2 * reading_seconds("rain " * words) <= seconds <= 30
+
+
+def test_hours_become_recordings_and_a_short_file_is_named(tmp_path: Path) -> None:
+    prompts, _ = post(tmp_path / "sentences.txt", "\n".join(PLAIN))
+    notes: list[str] = []
+    wanted = count_recordings(prompts, 1, notes.append)
+    assert wanted == pytest.approx(3600 / 3.4, rel=0.1)
+    assert f"write {-(-wanted // 3):,} sentences" in notes[1]
+
+
+@pytest.mark.parametrize("item_bytes", [50_000, 160_000], ids=["the reservation decides", "the copies decide"])
+def test_the_hours_that_a_refusal_names_fit_the_host(item_bytes: int) -> None:
+    host = HostResources(memory=10**12, disk=2 * GIGABYTE)
+
+    def plan(hours: float) -> Capacity:
+        request = CampaignRequest(prompts="sentences.txt", hours=hours)
+        return plan_for_host(host, request, Capacity(SPEECH_VIEW, 0, 0, 0), round(720 * hours), item_bytes)
+
+    with pytest.raises(HydraError, match="of the host's disk") as refusal:
+        plan(50)
+    (hours,) = map(float, re.findall(r"--hours ([\d.]+)", str(refusal.value)))
+    assert max(plan(hours).disk_bytes, 3 * 720 * hours * item_bytes) < 2 * GIGABYTE
+    with pytest.raises(HydraError):
+        plan(1.05 * hours)
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"), [({}, "needs sentences"), ({"prompts": "a.txt", "languages": ["Yoruba"]}, "ISO 639")]
+)
+def test_an_incomplete_request_is_refused(options: dict[str, Any], reason: str) -> None:
+    with pytest.raises(HydraError, match=reason):
+        CampaignRequest(hours=1, **options)
