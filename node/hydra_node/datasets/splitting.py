@@ -231,7 +231,7 @@ def _find_test_voices(sentences: Keys, speakers: Keys, is_reserved: NDArray[np.b
     is_test_speaker = (test_counts > fair_share * clip_counts) & (test_counts >= _MIN_TEST_CLIPS)
     is_test_voice: NDArray[np.bool_] = is_test_speaker[speaker_of_row]
     is_planned = is_test_voice.mean() < 1 / 2 and is_reserved[~is_test_voice].mean() < DEFAULT_SHARE / 4
-    return is_test_voice & is_planned
+    return is_test_voice if is_planned else np.zeros_like(is_test_voice)
 
 
 def _read_speech(data: sharded.DatasetReader) -> tuple[Keys, Keys, list[str]]:
