@@ -107,7 +107,7 @@ class Trial:
 
     def train_crowd(self, crowd: Crowd, reference: Callable[[], Run]) -> list[Run]:
         """Return the last two runs of a search for the length at which a crowd's job has the loss of `reference`."""
-        spec = crowd.plan(self.planned.spec, MUON_DEFAULTS, TrainingOptions(), overrides={})
+        spec = crowd.plan(self.planned.spec, MUON_DEFAULTS, TrainingOptions(), overrides={"seats": crowd.size})
         runs = [self.train(spec, spec.seats)]
         target = reference().loss
         is_too_short = runs[0].loss > target

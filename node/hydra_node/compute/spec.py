@@ -32,7 +32,8 @@ class InvalidSpecError(RefusedInputError):
 class _OptimizerSpec(Document, frozen=True, kw_only=True, tag_field="name"):
     lr: Annotated[float, Meta(gt=0.0, le=10.0)]
     weight_decay: Rate = 0.0
-    schedule: Literal["constant", "linear"] = "constant"  # "linear" decays the learning rate to zero over the job
+    # "linear" decays the learning rate to zero over the whole job, and "trapezoid" over its second half.
+    schedule: Literal["constant", "linear", "trapezoid"] = "constant"
     warmup: Annotated[int, Meta(ge=0, le=1_000_000)] = 0  # steps of linear learning rate warmup
 
     @property

@@ -18,7 +18,9 @@ MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
 
 ADAMW = {"name": "adamw"}
-MUON = {"name": "muon", "beta1": 0.8}  # a job has few steps, of which the usual momentum would span too many
+# A job has few steps, of which the usual momentum would span too many. Muon's updates have a fixed size from the first
+# step on, so it needs no warmup.
+MUON = {"name": "muon", "beta1": 0.75, "schedule": "trapezoid", "warmup": 0}
 
 Spec = TypeVar("Spec", bound=EngineSpec)
 
@@ -174,7 +176,7 @@ def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, s
     # batch's gradient, it lets one lie outweigh many steps. Below that norm, it slows a short job.
     max_grad_norm = min(1.0, defaults.sample_grad_norm / math.sqrt(batch))
     return {
-        "optimizer": {**defaults.optimizer, "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
+        "optimizer": {"lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup, **defaults.optimizer},
         "max_grad_norm": max_grad_norm,
         "global_batch": batch,
         "steps": steps,

@@ -7,6 +7,8 @@ matrix. Each multiplies `X` by a polynomial of its Gram matrix `X @ X.T`.
 An adapter's matrix has only a few rows, so its Gram matrix is tiny. The iterations therefore run on the Gram matrix
 alone, and `X` is multiplied once, by the product of the five polynomials. That takes a fifth of the work. It squares
 the condition number, for which float64 has enough digits.
+
+Two changes suit adapters and jobs of few steps: `equalize` and `rate_factor`. Decision 0220 has the measurements.
 """
 
 import math
@@ -23,6 +25,7 @@ _MIN_WIDTH = 64
 # Each matrix takes a fixed time, and a few copies of itself. A stranger's program must not multiply either at will.
 _MAX_MATRICES, _MAX_ELEMENTS = 2048, 1 << 20
 _ADAPTER_NAME = "lora_"
+_DOWN_PROJECTION_NAME, _DOWN_PROJECTION_FACTOR = "lora_A", 3.0
 _COEFFICIENTS = (3.4445, -4.7750, 2.0315)
 _ITERATIONS = 5
 _UPDATE_RMS = 0.2  # that of a typical AdamW update at a learning rate of 1 (Liu et al. 2025, arXiv 2502.16982)
@@ -37,6 +40,34 @@ def select_matrices(shapes: Mapping[str, tuple[int, ...]]) -> list[str]:
     matrices = {name: shape for name, shape in shapes.items() if _ADAPTER_NAME in name and len(shape) == 2}
     thin = [name for name, shape in matrices.items() if min(shape) <= MAX_RANK and max(shape) >= _MIN_WIDTH]
     return [name for name in thin if math.prod(shapes[name]) <= _MAX_ELEMENTS][:_MAX_MATRICES]
+
+
+def rate_factor(name: str) -> float:
+    """Return the multiple of the learning rate at which the adapter's matrix with this `name` trains.
+
+    An adapter computes `B @ A`, where `A` starts at random and `B` at zero. `B` can only use the few directions of the
+    input that `A` passes on, and at an equal rate, `A` would still be mostly random after some dozens of steps.
+    """
+    return _DOWN_PROJECTION_FACTOR if _DOWN_PROJECTION_NAME in name else 1.0
+
+
+@np.errstate(all="ignore")
+def equalize(matrix: Vector, mean_squares: Vector, eps: float) -> Vector:
+    """Divide each feature of an adapter's `matrix` by the usual size of that feature's gradients.
+
+    A few features of a transformer are far larger than the rest. Orthogonalization balances only the adapter's few
+    rows, so those features would take up most of each update.
+
+    Args:
+        matrix: The momentum, whose longer side runs over the features of a layer's input or output.
+        mean_squares: AdamW's running mean of the squared gradient, with the same shape.
+        eps: Added to each divisor.
+    """
+    rank, width = matrix.shape
+    if rank > width:
+        return equalize(matrix.T, mean_squares.T, eps).T
+    sums = loops.multiply(np.ones((1, rank)), mean_squares.astype(np.float64, order="C"))
+    return np.asarray(matrix / (np.sqrt(sums) + eps), np.float32)
 
 
 @np.errstate(all="ignore")

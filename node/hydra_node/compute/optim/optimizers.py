@@ -60,6 +60,8 @@ class Optimizer:
         lr = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
         if settings.schedule == "linear":
             lr *= max(0, self.steps - step) / self.steps
+        if settings.schedule == "trapezoid":  # Hägele et al. 2024, arXiv 2405.18392
+            lr *= min(1.0, 2 * max(0, self.steps - step) / self.steps)
         return lr
 
     def _sgd(self, settings: SgdSpec, step: int, parameters: Vector, gradient: Vector) -> None:
@@ -92,9 +94,11 @@ class Optimizer:
         decayed = parameters * np.float32(1.0 - lr * settings.weight_decay)
         self._adamw(settings, step, parameters, gradient)
         lookahead = self.slots["mean"] * np.float32(settings.beta1) + gradient * np.float32(1.0 - settings.beta1)
-        weights, starts, directions = (unflatten(each, self.shapes) for each in (parameters, decayed, lookahead))
+        vectors = (parameters, decayed, lookahead, self.slots["square"])
+        weights, starts, directions, squares = (unflatten(each, self.shapes) for each in vectors)
         for name in muon.select_matrices(self.shapes):
-            weights[name][:] = starts[name] - muon.orthogonalize(directions[name]) * np.float32(lr)
+            direction = muon.orthogonalize(muon.equalize(directions[name], squares[name], settings.eps))
+            weights[name][:] = starts[name] - direction * np.float32(lr * muon.rate_factor(name))
 
 
 def build(spec: EngineSpec, shapes: Shapes, threads: int = 1) -> Optimizer:

@@ -1,4 +1,4 @@
-"""Muon matches `torch.optim.Muon` on the matrices of adapters, and AdamW on all other parameters."""
+"""Muon extends `torch.optim.Muon` on the matrices of adapters, and is AdamW on all other parameters."""
 
 import numpy as np
 import pytest
@@ -28,7 +28,9 @@ def train(settings: AdamWSpec, threads: int = 1) -> np.ndarray:
     return parameters
 
 
-def test_adapters_follow_torch_and_other_parameters_follow_adamw() -> None:
+def test_adapters_follow_torch_and_other_parameters_follow_adamw(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(muon, "equalize", lambda matrix, *_: matrix)
+    monkeypatch.setattr(muon, "rate_factor", lambda _: 1.0)
     start, *gradients = (unflatten(each, SHAPES) for each in vectors(6))
     theirs = {name: torch.nn.Parameter(torch.tensor(start[name])) for name in ADAPTERS}
     reference = torch.optim.Muon(theirs.values(), 1e-2, 0.1, momentum=0.8, adjust_lr_fn="match_rms_adamw")
@@ -47,9 +49,19 @@ def test_adapters_follow_torch_and_other_parameters_follow_adamw() -> None:
             assert np.array_equal(ours[name], adamw[name])
 
 
+@pytest.mark.parametrize(("name", "feature"), [("q.lora_A.weight", np.s_[:, 5]), ("q.lora_B.weight", np.s_[5])])
+def test_a_feature_with_huge_gradients_does_not_take_over_the_update(name: str, feature: object) -> None:
+    [gradient] = vectors(1)
+    unflatten(gradient, SHAPES)[name][feature] *= 1000
+    parameters = np.zeros(SIZE, np.float32)
+    Optimizer(MuonSpec(**SETTINGS), SIZE, steps=5, shapes=SHAPES).update(0, parameters, gradient)
+    update = unflatten(parameters, SHAPES)[name]
+    assert np.mean(update[feature] ** 2) < 2 * np.mean(update**2)
+
+
 @pytest.mark.parametrize("threads", [1, 3])
 def test_every_machine_computes_the_same_bits(threads: int) -> None:
-    assert blake3(train(MuonSpec(**SETTINGS), threads).tobytes()).hexdigest()[:16] == "8e77a63078711144"
+    assert blake3(train(MuonSpec(**SETTINGS), threads).tobytes()).hexdigest()[:16] == "19522daf5edfa174"
 
 
 @pytest.mark.parametrize("scale", [0.0, 1e-30, 1.0, 3e38])

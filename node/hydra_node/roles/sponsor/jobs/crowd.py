@@ -31,7 +31,10 @@ MIN_SEATS = 4
 MIN_WORTH = 0.6
 """If only two trainers come to a crowd's job, they do at most `1 / MIN_WORTH` times the work of one machine."""
 SHORT_JOB_SECONDS = 600
-"""A job that one core finishes in this time keeps its batch, since opening and settling it take minutes anyway."""
+"""A job that one core finishes in this time keeps its batch, since opening and settling it take minutes anyway.
+
+A sponsor who sets the `seats` expects a crowd, and gets a plan for that crowd however short the job is.
+"""
 
 _WORTHWHILE_SECONDS = 60  # a job does without the seats that together would save less
 _TOLERANCE = 1.05  # of the shortest time, within which a smaller batch and a finer codec are preferred
@@ -82,7 +85,8 @@ class Crowd(NamedTuple):
         alone = alone.replace(seats=max(self.size, alone.min_trainers), codec=self._codecs(alone)[0])
         alone = apply_overrides(alone, overrides)
         candidates = [alone]
-        if alone.seats > 1 and alone.steps * alone.global_batch / self.samples_per_s > SHORT_JOB_SECONDS:
+        is_long = alone.steps * alone.global_batch / self.samples_per_s > SHORT_JOB_SECONDS
+        if alone.seats > 1 and (is_long or "seats" in overrides):
             codecs = [alone.codec] if "codec" in overrides else self._codecs(alone)
             batches = _batches(alone, options)
             candidates = [alone.replace(global_batch=batch, codec=codec) for batch in batches for codec in codecs]
