@@ -170,6 +170,30 @@ def test_without_https_a_phone_picks_a_file(host: Hosted, browser: Browser, tmp_
     submit(page)
 
 
+def test_a_phone_warns_of_silence_and_clipping_and_may_keep_the_clip(
+    host: Hosted, browser: Browser, microphone: Microphone, tmp_path: Path
+) -> None:
+    _, link = invite_to_read(host, tmp_path, "dialect", ["Good night", "It is windy"])
+    page = open_page(new_phone(browser, permissions=["microphone"]), link)
+    tap(page, "Continue")
+    warning = page.locator("#fields").get_by_role("status")
+    syllables = tone(440) * np.abs(np.sin(np.linspace(0, 3 * np.pi, audio.SAMPLE_RATE)))
+    microphone.record(page, syllables.astype(np.int16))
+    page.locator("#fields .play").wait_for()
+    expect(warning).to_have_count(1)
+    assert warning.text_content() == ""
+
+    hiss = np.random.default_rng(0).normal(0, 500, 3 * audio.SAMPLE_RATE)
+    microphone.record(page, hiss.astype(np.int16))
+    shows(page, "#fields", "can hardly be heard")
+    microphone.record(page, (20 * syllables).clip(-32_768, 32_767).astype(np.int16))
+    shows(page, "#fields", "too loud")
+    check_layout(page, "rows-warning")
+    tap(page, "Add")
+    shows(page, "#count", "1 added")
+    expect(page.locator("#fields")).not_to_contain_text("too loud")
+
+
 def test_an_answer_reaches_the_dataset_with_its_question(host: Hosted, browser: Browser, tmp_path: Path) -> None:
     reference = write(tmp_path / "answers.csv", "prompt,completion", "When do you sow maize?,After the first rains.")
     prompts = write(tmp_path / "questions.csv", "prompt", "When do you pick <b>mangoes</b>?")

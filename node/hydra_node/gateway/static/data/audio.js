@@ -10,6 +10,11 @@ const FRAME = SAMPLE_RATE / 50;
 const SILENT_LEVEL = 0.001; // -60 dB of full scale: a muted microphone, and well below a soft voice
 const PAUSE_RATIO = 0.01; // -40 dB of the loudest frame
 const MARGIN = SAMPLE_RATE / 4; // keeps a soft first or last consonant
+const FAINT_LEVEL = 0.005; // -46 dB of full scale
+const SPEECH_RATIO = 2.5; // 8 dB: speech rises further above its quiet frames, and the hiss of a room does not
+const TAP_FRAMES = 4; // so many loud frames may be a tap on the screen
+const CLIPPED_SAMPLE = 0.9 * FULL_SCALE; // encoding and resampling blur the limit
+const CLIPPED_SHARE = 0.01;
 
 /** Return the clip in a recording or an audio file, without the silence around it. Throws if there is none. */
 export async function decodeClip(file, maxSamples) {
@@ -39,12 +44,37 @@ function mixDown(decoded) {
   return mono;
 }
 
+/**
+ * Return advice if a clip seems to be silent or clipped, and otherwise "". It is a guess, so the clip may still be sent.
+ *
+ * @param {Int16Array} clip
+ */
+export function warningAbout(clip) {
+  const clipped = clip.filter((sample) => Math.abs(sample) >= CLIPPED_SAMPLE);
+  if (clipped.length >= CLIPPED_SHARE * clip.length) {
+    return t("This is too loud, and may sound distorted. Record it again further from the microphone, or keep it.");
+  }
+  const levels = frameLevels(clip).sort((a, b) => a - b);
+  const loud = levels.at(-1 - TAP_FRAMES) ?? 0;
+  const quiet = levels[Math.floor(levels.length / 4)];
+  if (loud < FAINT_LEVEL * FULL_SCALE || loud < SPEECH_RATIO * quiet) {
+    return t("Your voice can hardly be heard. Record it again closer to the microphone, or keep it.");
+  }
+  return "";
+}
+
+/** @param {Float32Array | Int16Array} samples */
+function frameLevels(samples) {
+  const levels = [];
+  for (let start = 0; start < samples.length; start += FRAME) {
+    levels.push(Math.hypot(...samples.subarray(start, start + FRAME)) / Math.sqrt(FRAME));
+  }
+  return levels;
+}
+
 /** @param {Float32Array} waveform */
 function trim(waveform) {
-  const levels = [];
-  for (let start = 0; start < waveform.length; start += FRAME) {
-    levels.push(Math.hypot(...waveform.subarray(start, start + FRAME)) / Math.sqrt(FRAME));
-  }
+  const levels = frameLevels(waveform);
   const loudest = levels.reduce((a, b) => Math.max(a, b), 0);
   if (loudest < SILENT_LEVEL) throw new Error(t("Nothing can be heard. Check the microphone, and record again."));
   const isSound = levels.map((level) => level >= PAUSE_RATIO * loudest);

@@ -2,7 +2,7 @@
 
 import { filePicker, h, reporting, showText } from "../dom.js";
 import { t } from "../words.js";
-import { decodeClip, playButton, SAMPLE_RATE, stopPlaying, tooLong } from "./audio.js";
+import { decodeClip, playButton, SAMPLE_RATE, stopPlaying, tooLong, warningAbout } from "./audio.js";
 
 // The filters for calls remove parts of speech, and a model should learn from the room as it is.
 const MICROPHONE = { audio: { echoCancellation: false, noiseSuppression: false } };
@@ -18,6 +18,7 @@ export function audioField({ shape: [maxSamples] }) {
   const toggle = () => (take ? take.stop.abort() : recordClip());
   const button = h("button", { type: "button", click: reporting("add-status", toggle) });
   const playback = h("div", { class: "row" });
+  const warning = h("p", { class: "bad", role: "status" });
   const picker = filePicker(t("Pick a recording"), { accept: "audio/*,.m4a,.mp3,.wav" }, async ([file]) => {
     clip = await decodeClip(file, maxSamples);
     showClip();
@@ -27,6 +28,7 @@ export function audioField({ shape: [maxSamples] }) {
     button.textContent = clip ? t("Record again") : t("Record");
     button.className = clip ? "secondary" : "";
     playback.replaceChildren(...(clip ? [playButton(clip)] : []));
+    warning.textContent = clip ? warningAbout(clip) : "";
   }
 
   function showRecording() {
@@ -39,6 +41,7 @@ export function audioField({ shape: [maxSamples] }) {
     stopPlaying();
     showText("add-status", "");
     playback.replaceChildren();
+    warning.textContent = "";
     button.textContent = t("Preparing …");
     try {
       const file = await record(maxSamples, take.stop.signal, showRecording);
@@ -54,7 +57,7 @@ export function audioField({ shape: [maxSamples] }) {
   const obstacle = whyNoMicrophone();
   const controls = h("div", { class: "row" }, obstacle ? picker : button, playback);
   return {
-    element: h("div", {}, obstacle && h("p", { class: "quiet" }, obstacle), controls),
+    element: h("div", {}, obstacle && h("p", { class: "quiet" }, obstacle), controls, warning),
     read() {
       if (take) throw new Error(t("Stop the recording first."));
       return clip;
