@@ -113,6 +113,7 @@ BENCHMARKS = (
         options=("--epochs", "2"),
         datasets=(data.READ_SENTENCES,),
     ),
+    Benchmark("recording_quality", "how many spoiled recordings are doubted", datasets=(data.READ_SENTENCES,)),
     Benchmark("crowd", "how much sooner 16 laptops reach the loss of one", datasets=(data.READ_SENTENCES,)),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
     Benchmark("hate_speech", "what moderation misses, and what it flags falsely", datasets=(data.TWEETS,)),
@@ -142,7 +143,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.list:
         for benchmark in BENCHMARKS:
-            print(f"{benchmark.name:17}{benchmark.measures}")
+            print(f"{benchmark.name:19}{benchmark.measures}")
         return
 
     by_name = {benchmark.name: benchmark for benchmark in BENCHMARKS}
