@@ -168,7 +168,7 @@ def measure(meter: ClipMeter, sample: Sequence[SpokenClip]) -> list[ClipMeasures
 
 def most_doubted(doubts: Sequence[ClipDoubt], random: np.random.Generator) -> NDArray[np.bool_]:
     """Return which clips are in the most doubted fifth. Ties are broken at random."""
-    order = np.lexsort((random.random(len(doubts)), [-doubt.score for doubt in doubts]))
+    order = np.lexsort((random.random(len(doubts)), -np.array([doubt.score for doubt in doubts])))
     return np.isin(np.arange(len(doubts)), order[: round(DOUBTED * len(doubts))])
 
 
