@@ -12,8 +12,7 @@ This module imports torch. Its results are advice, and are computed in ordinary 
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -42,17 +41,6 @@ _RIVAL_TOKENS = 4096
 _SPARE_TOKENS, _TOKENS_PER_SECOND = 32, 16
 
 
-@contextmanager
-def _without_kernel_cache() -> Iterator[None]:
-    """Avoid oneDNN, whose cached kernels for each length of clip take hundreds of megabytes, and save no time."""
-    backend: Any = torch.backends.mkldnn
-    was_enabled, backend.enabled = backend.enabled, False
-    try:
-        yield
-    finally:
-        backend.enabled = was_enabled
-
-
 @dataclass(frozen=True)
 class SentenceScorer:
     """Scores sentences against recordings with one Whisper model.
@@ -72,9 +60,13 @@ class SentenceScorer:
     def load(cls, files: Mapping[str, bytes], languages: Sequence[str]) -> Self:
         """Build a scorer from the contents of a Whisper's files, by name, and a campaign's ISO 639 language codes.
 
+        This turns off torch's oneDNN backend for the whole process. Its cached kernels for each length of clip would
+        take hundreds of megabytes, and save no time.
+
         Raises:
             UnsupportedModelError: The files are not those of a Whisper model.
         """
+        torch.backends.mkldnn.enabled = False  # type: ignore[assignment]
         with pretrained.library_errors("load the speech model"):
             config = pretrained.parse_config(files["config.json"])
             tensors = safetensors.torch.load(files["model.safetensors"])
@@ -93,7 +85,6 @@ class SentenceScorer:
         return cls(model, tokenizer, extractor, prefix, embeddings[:_RIVAL_TOKENS].float())
 
     @torch.inference_mode()
-    @_without_kernel_cache()
     def gains(self, clip: Clip, sentence: str) -> NDArray[np.float32]:
         """Return how much likelier a recording makes each token of a sentence than its scrambled copy does, in nats.
 
