@@ -100,7 +100,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     using Deposits for IERC20;
 
     uint256 public constant MIN_CAPACITY = 64;
-    uint256 public constant MAX_CAPACITY = 4096;
+    /// @dev A result's penalties have a bit for each submission, and its document one block for all contributors' rewards.
+    uint256 public constant MAX_CAPACITY = 15_000;
     /// @dev Its eighth power times any reward fits in 256 bits.
     uint256 public constant MAX_TOTAL_ITEMS = 2 ** 20;
     /// @dev The share of the budget that validators pay, in commit order, for strangers' items that they cannot check.
@@ -333,6 +334,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     /// items is the steeper one, because honest contributors may need half of them: that costs 1/256 of the reward.
     /// A stranger pays at least a tenth of the budget that its place can hold. Nobody can tell junk from data until the
     /// vote, so one cheap commitment could otherwise keep everybody else from a guarantee.
+    /// On a hosted network an invited submission is free, because the operator can remove whoever wastes the room.
     function submissionFee(uint256 jobId, uint256 number, uint256 earlierItems, uint256 itemCount, bool invited)
         public
         view
@@ -341,6 +343,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         (uint256 slots, uint256 room) = (_terms[jobId].maxSubmissions, _terms[jobId].maxTotalItems);
         if (number > slots) revert CampaignFull(jobId, slots);
         if (earlierItems + itemCount > room) revert TooManyItems(itemCount, room - earlierItems);
+        if (invited && _isHosted) return 0;
         uint256 reward = escrow.job(jobId).reward;
         uint256 placeFee = Math.min(itemCount * _terms[jobId].price, reward) / PLACE_FEE_DIVISOR;
         fee = invited ? minSubmissionFee : Math.max(_terms[jobId].strangerFee, placeFee);

@@ -128,6 +128,8 @@ RULES = {
     "SubmissionRegistry": {
         "fee + _terms[jobId].bond": "_terms[jobId].bond",
         "(number ** 4 - (number - 1) ** 4)": "1",
+        "invited && _isHosted": "invited",
+        "if (invited && _isHosted)": "if (_isHosted)",
         "entry.usedItems += lot.itemCount;": "",
         "guaranteed < lot.minGuaranteed": "false",
         "covered < lot.minUnchecked": "false",

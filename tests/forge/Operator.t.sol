@@ -101,6 +101,15 @@ contract OperatorTest is World {
         require(roundOf(id).stage == Stage.Voting);
     }
 
+    function test_an_invited_submission_is_free_until_the_campaign_is_full() public {
+        uint256 id = openCampaign();
+        (uint256 last, uint256 room) = (campaignTerms.maxSubmissions, campaignTerms.maxTotalItems);
+        eq(submissions.submissionFee(id, last, room - 1, 1, true), 0);
+        require(submissions.submissionFee(id, 1, 0, 1, false) > 0);
+        fails(SubmissionRegistry.CampaignFull.selector);
+        submissions.submissionFee(id, last + 1, 0, 1, true);
+    }
+
     function _cancel(uint256 id) private {
         by(operator);
         settlements.cancelAsOperator(id);

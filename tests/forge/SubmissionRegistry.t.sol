@@ -15,13 +15,21 @@ contract SubmissionRegistryTest is World {
 
     function test_bounds_of_terms() public {
         eq(submissions.terms(ID).maxSubmissions, 300);
-        submissions.checkTerms(offer, CampaignTerms(PAY, 1, 4096, 100 ether, 1, 0.1 ether, false));
+        submissions.checkTerms(offer, CampaignTerms(PAY, 1, 15_000, 100 ether, 1, 0.1 ether, false));
         _invalid(0, 1, 64, 0);
         _invalid(PAY + 1, 1, 64, 0);
         _invalid(1, 0, 64, 0);
         _invalid(1, 1, 63, 0);
-        _invalid(1, 1, 4097, 0);
+        _invalid(1, 1, 15_001, 0);
         _invalid(1, 1, 64, 100 ether + 1);
+    }
+
+    function test_the_penalties_have_a_bit_for_every_submission() public view {
+        require(submissions.MAX_CAPACITY() <= 256 * voting.MAX_PENALTIES());
+    }
+
+    function test_an_invited_submission_has_a_fee_on_a_public_chain() public view {
+        require(submissions.submissionFee(ID, 300, 0, 1, true) > submissions.minSubmissionFee());
     }
 
     function test_commitments_need_an_open_campaign() public {
