@@ -16,7 +16,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.protocol.campaigns.scores import Scores, Standing
+from hydra_node.protocol.campaigns.documents import download_scores, Standing
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.registration import enrollment_of
@@ -87,7 +87,7 @@ def scoring_facts(sources: Sources) -> dict[str, Any]:
 def contributor_facts(sources: Sources) -> dict[str, Any]:
     """Return each contributor's submitted and accepted items, and its payment."""
     campaign = sources.job(Kind.CAMPAIGN)
-    scores = Scores.read(sources.ipfs.get_node(Cid.parse(sources.settlement(campaign).result.evidence_cid)))
+    scores = download_scores(sources.ipfs, sources.settlement(campaign).result.evidence_cid)
     facts = {}
     for name, address in sources.playing(Part.CONTRIBUTOR):
         entries = [entry for entry in scores.submissions if entry.contributor.lower() == address.lower()]

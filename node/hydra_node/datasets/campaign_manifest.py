@@ -1,6 +1,7 @@
 """Manifests of campaign datasets.
 
 A manifest is a dag-cbor node that lists accepted items and links to their payloads, so pinning it retains the data.
+The entries of a long campaign span several blocks; see `large_nodes`.
 A given CID yields the same rows in the same order on every machine.
 """
 
@@ -15,7 +16,7 @@ from hydra_node.datasets.columns import Column, check_columns, to_node
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin, RowSpan
 from hydra_node.ipfs.errors import MalformedNodeError
-from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld import dag, large_nodes
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import require_unixfs
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -29,7 +30,6 @@ class ContentSource(Protocol):
 
     def cat(self, cid: Cid, max_bytes: int = ...) -> bytes: ...
     def block(self, cid: Cid) -> bytes: ...
-    def get_node(self, cid: Cid) -> dag.Node: ...
 
 
 class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -145,17 +145,17 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 def save(client: IpfsClient, manifest: Manifest) -> Cid:
     """Store and recursively pin a manifest and return its CID. Raises MalformedManifestError or TooLargeError."""
-    return client.put_node(manifest.to_node())
+    return client.put_large_node(manifest.to_node())
 
 
-def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
-    """Fetch the root node of a dataset. Raises MalformedManifestError."""
+def fetch_node(client: ContentSource, cid: Cid) -> large_nodes.LargeNode:
+    """Fetch the manifest of any dataset, without checking its fields. Raises MalformedManifestError."""
     if cid.codec is not Multicodec.DAG_CBOR:
         raise MalformedManifestError(
             f"{cid} is a file or directory, not a dataset", remedy=f"make one with: hydra-node dataset create {cid}"
         )
     try:
-        return client.get_node(cid)
+        return large_nodes.read(cid, client.block)
     except MalformedNodeError as error:
         raise MalformedManifestError(f"{cid}: {error.what}") from error
 

@@ -167,7 +167,8 @@ def _size(value: Any) -> int:
 def open_dataset(ipfs: ContentSource, cid: Cid) -> DatasetReader:
     """Open a dataset created by `write` or by a campaign. Only the manifest is fetched, and nothing is pinned.
 
-    A manifest that this accepts links to files and directories only, so it is safe to pin within its `nbytes`.
+    A manifest that this accepts links only to its own parts, files and directories, so it is safe to
+    pin within its `nbytes`.
 
     Args:
         ipfs: The source of the blocks, such as an `IpfsClient`.
@@ -176,7 +177,13 @@ def open_dataset(ipfs: ContentSource, cid: Cid) -> DatasetReader:
     Raises:
         MalformedManifestError: `cid` is not a valid dataset.
     """
-    node = fetch_node(ipfs, cid)
+    stored = fetch_node(ipfs, cid)
+    dataset = _open_manifest(ipfs, cid, stored.value)
+    dataset.nbytes += stored.part_bytes
+    return dataset
+
+
+def _open_manifest(ipfs: ContentSource, cid: Cid, node: dag.Node) -> DatasetReader:
     if not isinstance(node, dict) or node.get("format") != _FORMAT:
         return CampaignDataset(ipfs, cid, Manifest.from_node(node))
     try:
@@ -219,7 +226,7 @@ def write(
         node = {"format": _FORMAT, "columns": to_node(columns), "license": license_name, "partitions": links}
         if lineage:
             node["lineage"] = msgspec.to_builtins(lineage)
-        return ipfs.put_node(node)
+        return ipfs.put_large_node(node)
 
 
 def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[tuple[bytes, int]]:

@@ -38,13 +38,15 @@ from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import MAX_SPEC_BYTES, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.errors import INVALID_CONTENT
+from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.protocol import settlements
-from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
+from hydra_node.protocol.campaigns.documents import download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.jobs.registration import enrollment_of
 
 _READ_SECONDS = 2.0  # for a document whose root is stored, but perhaps not the rest
@@ -103,7 +105,10 @@ class _Audience(Enum):
 
 
 class _Grant(NamedTuple):
-    """The reason to serve a `root` of the job `job`, with the blocks that it links to unless `is_shallow`."""
+    """The reason to serve a `root` of the job `job`, with the blocks that it links to.
+
+    A grant that `is_shallow` covers a document and its parts (see `large_nodes`), but no file that the document names.
+    """
 
     job: JobOpened
     root: Cid
@@ -163,7 +168,7 @@ class BlockAccess:
         known = self._grants.get(grant.root.digest, ())
         if grant not in known:
             self._grants[grant.root.digest] = (*known, grant)
-            if not grant.is_shallow and grant.root.codec is not Multicodec.RAW:
+            if grant.root.codec is not Multicodec.RAW:
                 self._unread.add(grant)
 
     def _index_blocks(self) -> None:
@@ -178,7 +183,8 @@ class BlockAccess:
                 self._unread.remove(grant)
                 with contextlib.suppress(*INVALID_CONTENT):
                     for link in decode_links(grant.root, block):
-                        self._add(grant._replace(root=link))
+                        if not grant.is_shallow or link.codec is Multicodec.DAG_CBOR:
+                            self._add(grant._replace(root=link))
 
     def _grants_of(self, event: JobEvent) -> Iterator[_Grant]:
         """Yield what an event gives to members. Raises HydraError if that cannot be told in full yet."""
@@ -224,7 +230,7 @@ class BlockAccess:
             if model := settlements.read(ipfs, event, _READ_SECONDS).model:
                 yield _Grant(job, Cid.parse(model), _Audience.MEMBERS)
         else:
-            scores = download_scores(ipfs, event.result.evidence_cid, _READ_SECONDS)
+            scores = Scores.read(large_nodes.read(Cid.parse(event.result.evidence_cid), self._host.store.get).value)
             scored = {submission.id for submission in scores.submissions if not submission.fault}
             for reveal in self._history.find(Revealed, job_id=job.job_id):
                 if reveal.submission_id in scored:

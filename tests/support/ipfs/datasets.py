@@ -12,7 +12,7 @@ from hydra_node.datasets.campaign_manifest import ManifestEntry
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
-from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld import dag, large_nodes
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import import_tree
 from tests.support.ipfs.files import export_file, import_file
@@ -48,6 +48,9 @@ class Memory:
         cid = Cid.of(Multicodec.DAG_CBOR, data)
         self.blocks[cid] = data
         return cid
+
+    def put_large_node(self, node: dict[str, dag.Node]) -> Cid:
+        return self.put_node(large_nodes.split(node, self.put_node))
 
     def get_node(self, cid: Cid) -> dag.Node:
         return dag.decode(self.blocks[cid])

@@ -17,7 +17,7 @@ from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
-from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.campaigns.assignment import serve_counts
@@ -451,7 +451,7 @@ class CampaignJudge(Judge):
         appeal = await self._reimbursement(inputs, contested) if contested else None
         score, about = await self._evaluate(inputs.opened, included), await self._header(inputs.opened)
         document, tree = await asyncio.to_thread(report.build, about, self._payload_refs(), score, appeal)
-        cid = await asyncio.to_thread(self._host.ipfs.put_node, document, pin=False)
+        cid = await asyncio.to_thread(report.save, self._host.ipfs, document)
         await asyncio.to_thread(keep, self._host, self.job_id, cid)
         bitmap = _bitmap(set(reveals) - self._included(inputs, with_undecided=True))
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
@@ -478,9 +478,9 @@ class CampaignJudge(Judge):
 
     async def _read_report(self, result: Result) -> report.ScoringReport:
         cid = Cid.parse(result.evidence_cid)
-        await self._host.fetch(cid, timeout=self._stall_seconds)
-        document = await asyncio.to_thread(lambda: dag.decode(self._host.store.get(cid)))
-        found = await asyncio.to_thread(report.verify, document, result.root, result.total)
+        get_block = partial(self._host.ipfs.block, timeout=self._stall_seconds)
+        document = await asyncio.to_thread(large_nodes.read, cid, get_block)
+        found = await asyncio.to_thread(report.verify, document.value, result.root, result.total)
         was_proposed = any(event.result == result for event in self._find(ResultProposed))
         if found.job != self.job_id or (found.challenger and was_proposed):
             raise InvalidScoresError("the report is for another campaign, or reimburses an appeal that it precedes")

@@ -186,7 +186,7 @@ async def delete_expired(services: Services) -> None:
 
 def _delete(services: Services, expired: Collection[int]) -> None:
     store = services.host.store
-    # Rewards can be claimed at any time, which needs the final document. It is a single block.
+    # Rewards can be claimed at any time, which needs only the root block of the final document.
     kept = {f"{input_tag(job_id)}/{_final_document(services, job_id)}" for job_id in expired}
 
     def is_unneeded(tag: str) -> bool:
@@ -203,7 +203,7 @@ def _delete(services: Services, expired: Collection[int]) -> None:
 
 
 def keep_for_good(store: BlockStore, documents: Sequence[Cid]) -> None:
-    """Pin final documents in bundles. Blocking.
+    """Pin the root blocks of final documents in bundles. Blocking.
 
     A pin for each would be read at every start and announced every few minutes, for ever. Claimants find a document
     without an announcement, because they ask the validators.

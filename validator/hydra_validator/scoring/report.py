@@ -13,6 +13,8 @@ from msgspec import Meta
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.datasets import merkle
 from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.scores import (
     MAX_SUBMISSIONS,
     UNCHECKED,
@@ -147,6 +149,14 @@ def build(
         "total": str(tree.total),
     }
     return document, tree
+
+
+def save(ipfs: IpfsClient, document: Mapping[str, Any]) -> Cid:
+    """Store a report without pinning it, and return its CID. Blocking.
+
+    The leaves of the reward tree stay in the root block, which validators keep for good. A claim reads nothing else.
+    """
+    return ipfs.put_large_node(document, keep=["leaves"], pin=False)
 
 
 def verify(document: object, root: bytes, total: int) -> ScoringReport:

@@ -18,8 +18,8 @@ _BLOCK_COST = 8192
 """The bytes of content that justify a block: requesting and storing even an empty one takes milliseconds."""
 _LINK_COST = 256
 """The bytes of content that justify a link, which every later walk of the DAG decodes again."""
-_SPARE_COST = 5000 * (_BLOCK_COST + _LINK_COST)
-"""What a DAG may cost without any content. The dataset of a campaign links to up to 4,096 tiny submissions."""
+_SPARE_COST = 16_000 * (_BLOCK_COST + _LINK_COST)
+"""What a DAG may cost without any content. The dataset of a campaign links to up to 15,000 tiny submissions."""
 
 
 class Fetch(Protocol):

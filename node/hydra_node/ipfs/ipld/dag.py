@@ -18,7 +18,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 Node: TypeAlias = Union[bool, int, float, str, bytes, Cid, "list[Node]", "dict[str, Node]", None]
 
 MAX_VALUES = 1_000_000
-"""The most values in a node. The largest campaign's manifest has fewer: two for each accepted item."""
+"""The most values in a node. The largest submission's entry in a manifest has fewer: two for each accepted item."""
 MAX_CONTAINERS = 150_000
 """The most lists and maps in a node. Python's garbage collector stops all threads while it visits them."""
 MAX_DEPTH = 32

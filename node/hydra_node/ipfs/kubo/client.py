@@ -7,7 +7,7 @@ import os
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -29,7 +29,7 @@ from hydra_node.ipfs.errors import (
     StorageUnavailableError,
     TooLargeError,
 )
-from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld import dag, large_nodes, unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_node
 from hydra_node.ipfs.ipld.unixfs import UnixfsKind, import_tree, walk_tree
@@ -256,6 +256,10 @@ class IpfsClient:
         if len(data) > MAX_BLOCK_BYTES:
             raise TooLargeError(f"node of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
         return self.put_block(Cid.of(Multicodec.DAG_CBOR, data), data, pin=pin)
+
+    def put_large_node(self, node: Mapping[str, dag.Node], *, keep: Collection[str] = (), pin: bool = True) -> Cid:
+        """Store a map that may need several blocks, and return its root's CID. See `large_nodes.split`."""
+        return self.put_node(large_nodes.split(node, partial(self.put_node, pin=False), keep), pin=pin)
 
     def get_node(self, cid: Cid, *, timeout: float | None = None) -> dag.Node:
         """Return a verified, decoded dag-cbor node. Raises CorruptBlockError or MalformedNodeError."""

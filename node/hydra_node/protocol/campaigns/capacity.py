@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import with_role
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_REFERENCE, SPEECH_FRAMES
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS, MIN_SUBMISSIONS
 from hydra_node.protocol.campaigns.view import RowView
@@ -143,13 +142,8 @@ class Capacity:
         return math.ceil(fetching + TIME_MARGIN * self.compute_seconds)
 
     def check(self, window: int) -> None:
-        """Raise InvalidTermsError if a full campaign would overrun its window or the size of a report."""
+        """Raise InvalidTermsError if a full campaign would overrun its window."""
         size = f"{self.max_submissions} submissions with {self.submitted_items} items"
-        # The scoring report and the dataset's manifest are one block each.
-        report = 522 * self.max_submissions + 2 * self.submitted_items
-        manifest = 300 * self.max_submissions + 5 * self.submitted_items
-        if max(report, manifest) + 24 * self.view.classes + 2**16 > MAX_BLOCK_BYTES:
-            raise InvalidTermsError(f"the scores of {size} do not fit in a report", remedy=_SMALLER)
         if window < self.window:
             raise InvalidTermsError(
                 f"a window of {window} s is too short to score {size}",

@@ -1,9 +1,12 @@
 """Fetch the two documents that the chain names for a campaign: the sponsor's policy and the validators' scores."""
 
+from functools import partial
+
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
 from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.events.store import EventStore
+from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy, InvalidPolicyError
@@ -43,4 +46,4 @@ def download_policy(
 
 def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:
     """Fetch the scores behind a result. Blocking; raises StorageError or InvalidScoresError."""
-    return Scores.read(ipfs.get_node(Cid.parse(evidence_cid), timeout=timeout))
+    return Scores.read(large_nodes.read(Cid.parse(evidence_cid), partial(ipfs.block, timeout=timeout)).value)

@@ -1,5 +1,6 @@
 """The part of a scoring report that contributors and sponsors read. Validators extend it with what they verify."""
 
+from bisect import bisect_left
 from collections import Counter
 from enum import IntEnum
 from typing import Annotated, Self
@@ -11,7 +12,7 @@ from hydra_node.protocol.campaigns.coverage import GroupCounts
 from hydra_node.protocol.campaigns.wants import MAX_GROUPS
 from hydra_node.system.schema import Document
 
-MIN_SUBMISSIONS, MAX_SUBMISSIONS = 64, 4096
+MIN_SUBMISSIONS, MAX_SUBMISSIONS = 64, 15_000  # as in SubmissionRegistry
 MAX_ITEMS = 100_000
 MAX_REASONS = 64
 Account = Annotated[str, Meta(pattern=r"^0x[0-9a-f]{40}\Z")]
@@ -74,7 +75,10 @@ class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
-    """The results of a round, with the name of the scoring `rule` and the table of rejection `reasons`."""
+    """The results of a round, with the name of the scoring `rule` and the table of rejection `reasons`.
+
+    The `submissions` are in the order of their IDs.
+    """
 
     rule: Annotated[str, Meta(max_length=64)]
     reasons: Annotated[tuple[Annotated[str, Meta(max_length=100)], ...], Meta(max_length=MAX_REASONS)] = ()
@@ -104,7 +108,7 @@ class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
 
     def of(self, submission: int) -> ScoredSubmission:
         """Return the result of a submission, or raise InvalidScoresError if it is missing."""
-        for entry in self.submissions:
-            if entry.id == submission:
-                return entry
+        index = bisect_left(self.submissions, submission, key=lambda entry: entry.id)
+        if index < len(self.submissions) and self.submissions[index].id == submission:
+            return self.submissions[index]
         raise InvalidScoresError(f"the scoring report has no entry for submission {submission}")

@@ -19,9 +19,8 @@ from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_publishe
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import MalformedNodeError
-from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld import dag, large_nodes
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
-from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.ipld.unixfs import cid_of, require_unixfs
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -86,10 +85,11 @@ def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None
 
 
 def pin_result(ipfs: IpfsClient, cid: Cid, tag: str) -> None:
-    """Download and pin the document of a result, which is one block without links. Blocking; raises StorageError."""
-    if decode_links(cid, ipfs.block(cid)):
+    """Download and pin the document of a result, which links only to its own parts. Blocking; raises StorageError."""
+    document = large_nodes.read(cid, ipfs.block)
+    if document.has_links:
         raise MalformedNodeError(f"the result {cid} has links", expected="none")
-    _pin_checked(ipfs, cid, MAX_BLOCK_BYTES, tag, str(cid))
+    _pin_checked(ipfs, cid, MAX_BLOCK_BYTES + document.part_bytes, tag, str(cid))
 
 
 def _pin_checked(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:

@@ -14,6 +14,7 @@ from hydra_node.events import Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.access import require_reader
+from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
@@ -139,7 +140,7 @@ async def _store_accepted(client: ChainClient, host: Host, campaign: int, result
     evidence = Cid.parse(result.evidence_cid)
     document = await asyncio.to_thread(host.ipfs.get_node, evidence)
     await asyncio.to_thread(RewardTree.from_document, campaign, document, result.root)
-    scores = await asyncio.to_thread(Scores.read, document)
+    scores = await asyncio.to_thread(download_scores, host.ipfs, result.evidence_cid, timeout=None)
     await asyncio.to_thread(pin_result, host.ipfs, evidence, "")
     policy = await fetch_policy(client, host, campaign)
     manifest = await asyncio.to_thread(_manifest, client, host, campaign, policy, scores)

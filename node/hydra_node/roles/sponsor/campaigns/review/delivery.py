@@ -12,7 +12,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError
-from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import FileWalk
 from hydra_node.protocol.campaigns.scores import Scores
@@ -37,11 +37,11 @@ class Delivery:
     @cached_property
     def manifest(self) -> Manifest:
         """Everything that the validators accepted."""
-        return Manifest.from_node(dag.decode(self._block(Cid.parse(self.manifest_cid))))
+        return Manifest.from_node(large_nodes.read(Cid.parse(self.manifest_cid), self._block).value)
 
     @cached_property
     def scores(self) -> Scores:
-        return Scores.read(dag.decode(self._block(Cid.parse(self.scores_cid))))
+        return Scores.read(large_nodes.read(Cid.parse(self.scores_cid), self._block).value)
 
     @cached_property
     def entries(self) -> dict[int, ManifestEntry]:
