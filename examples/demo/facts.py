@@ -16,7 +16,8 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.protocol.campaigns.documents import download_scores, Standing
+from hydra_node.protocol.campaigns.documents import download_scores
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.registration import enrollment_of

@@ -112,8 +112,8 @@ class RewardTree:
     def __init__(self, job_id: int, rewards: Iterable[Reward]) -> None:
         self.job_id = job_id
         self.rewards = tuple(sorted((r for r in rewards if r.cumulative), key=lambda r: r.account))
-        accounts = [reward.account for reward in self.rewards]
-        if len(set(accounts)) != len(accounts):
+        self._indices = {reward.account: index for index, reward in enumerate(self.rewards)}
+        if len(self._indices) != len(self.rewards):
             raise InvalidRewardsError("an account has two rewards in one job", expected="one leaf per account")
         leaves = [leaf(job_id, r.account, r.cumulative, r.evidence) for r in self.rewards]
         self._tree = MerkleTree(leaves) if leaves else None
@@ -147,14 +147,14 @@ class RewardTree:
         return sum(reward.cumulative for reward in self.rewards)
 
     def reward_of(self, account: str) -> Reward | None:
-        return next((reward for reward in self.rewards if reward.account == account.lower()), None)
+        index = self._indices.get(account.lower())
+        return None if index is None else self.rewards[index]
 
     def proof(self, account: str) -> list[bytes]:
         """Return an account's Merkle proof. Raises `KeyError` if it has no reward."""
-        for index, reward in enumerate(self.rewards):
-            if reward.account == account.lower() and self._tree:
-                return self._tree.proof(index)
-        raise KeyError(account)
+        if self._tree is None:
+            raise KeyError(account)
+        return self._tree.proof(self._indices[account.lower()])
 
     def leaves(self) -> list[dict[str, str | bytes]]:
         """Return the leaves in their published form."""

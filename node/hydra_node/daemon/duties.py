@@ -21,6 +21,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
+from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted
@@ -97,10 +98,10 @@ class DutyList:
         account = self._account
         left = Counter(history.job_ids(TrainerLeft, trainer=account))
         joined = Counter(history.job_ids(TrainerJoined, trainer=account))
-        commits = history.job_ids(Committed, payer=account) + history.job_ids(Committed, contributor=account)
+        paid_for = history.fold(_CAMPAIGNS, payer=account)  # a gateway pays for thousands of submissions
         jobs = {
             Involvement.SPONSOR: history.job_ids(JobOpened, sponsor=account),
-            Involvement.CONTRIBUTOR: commits,
+            Involvement.CONTRIBUTOR: [*paid_for, *history.job_ids(Committed, contributor=account)],
             Involvement.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
         return sorted({Duty(job, role) for role, found in jobs.items() for job in found})
@@ -114,6 +115,9 @@ class DutyList:
 
     def _marker(self, duty: Duty) -> Path:
         return self._done / _marker_name(duty)
+
+
+_CAMPAIGNS = Fold((Committed,), frozenset[int](), lambda known, new: known | {each.job_id for each in new})
 
 
 def _marker_name(duty: Duty) -> str:

@@ -109,8 +109,7 @@ def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
 
 
 def _submission_ids(view: ChainView, number: int) -> list[int]:
-    keys = (event.submission_id for event in view.history.find(Committed, job_id=number))
-    return [key for key in keys if key in view.projection.submissions]  # the history may be ahead of the view
+    return [key for key, submission in view.projection.submissions.items() if submission.job_id == number]
 
 
 def _submission(view: ChainView, key: int) -> dict[str, Any]:

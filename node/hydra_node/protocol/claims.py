@@ -15,6 +15,7 @@ from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.documents import campaign_terms
 
 
 def final_result(history: EventStore, job_id: int) -> Result | None:
@@ -49,7 +50,8 @@ def settle_bonds(client: ChainClient, **filters: int) -> None:
     history = client.history
     settled = {event.submission_id for event in history.find(BondSettled, payer=client.address)}
     for event in history.find(Committed, final=False, payer=client.address, **filters):
-        if event.submission_id not in settled and job_state(history, event.job_id).ended_at:
+        is_due = event.submission_id not in settled and job_state(history, event.job_id).ended_at
+        if is_due and campaign_terms(history, event.job_id).bond:  # a bond of nothing is not worth a transaction
             try:
                 client.submissions.settle_bond(event.submission_id)
             except (RevertedError, UnconfirmedRevertError) as error:

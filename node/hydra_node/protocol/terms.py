@@ -69,8 +69,14 @@ def usual_stake(client: ChainClient) -> int:
     return max(lowest, USUAL_STAKE_MULTIPLE * min(lowest, client.currency.unit))
 
 
-def default_bond(client: ChainClient) -> int:
-    """Return the default bond of a submission, in wei."""
+def default_bond(client: ChainClient, *, invited_only: bool = False) -> int:
+    """Return the default bond of a submission, in wei.
+
+    A hosted campaign for invited people has none. The host would pay the bonds itself, and would then send a
+    transaction for each of thousands of submissions to get them back.
+    """
+    if invited_only and client.deployment.chain_id == HOSTED_CHAIN:
+        return 0
     return min(usual_stake(client) // BONDS_PER_STAKE, client.submissions.max_bond())
 
 

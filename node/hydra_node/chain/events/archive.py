@@ -19,6 +19,11 @@ from hydra_node.chain.events.logs import LogRecord
 _PAGE_ROWS = 256
 # The indexes hold only the end of each topic. A decoded event is compared in full, so a collision costs only time.
 _KEY_DIGITS = 16
+_SELECTIVE_TOPICS = ("submission_id", "invitation", "contributor", "job_id")
+"""The topics whose index a query prefers, those with the fewest logs first.
+
+A campaign has thousands of events, but still fewer than a validator's wallet. A role is shared by half of the wallets.
+"""
 
 
 def _key(topic: int, table: str = "") -> str:
@@ -127,8 +132,8 @@ def _filter_for(kind: type[ContractEvent], values: Mapping[str, Hashable]) -> _F
     words = {name: word for name, value in values.items() if (word := layout.word_of(name, value))}
     conditions = {f"{_key(0)} = ?": _signature_key(kind)}
     topic = 0
-    # A job has fewer events than a wallet, and a role is shared by half of them.
-    indexed = sorted(words.keys() & layout.topics.keys() - {"role"}, key=lambda name: name != "job_id")
+    usable = words.keys() & layout.topics.keys() - {"role"}
+    indexed = [name for name in (*_SELECTIVE_TOPICS, *usable) if name in usable]
     if indexed:
         topic = 1 + list(layout.topics).index(indexed[0])
         conditions[f"{_key(topic)} = ?"] = words.pop(indexed[0])[-_KEY_DIGITS:]

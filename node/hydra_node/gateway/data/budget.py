@@ -26,13 +26,17 @@ class Cost(NamedTuple):
 
 
 class BudgetCharge(NamedTuple):
-    """What a submission still takes from the budget. It is `recent` for a day."""
+    """What a submission still takes from the budget. It is `recent` for a day.
+
+    `reserved_gas` is the wei that the wallet must still hold in order to complete the submission.
+    """
 
     subnet: str
     account: str
     cost: Cost
     recent: bool = True
     is_invited: bool = False
+    reserved_gas: int = 0
 
 
 def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool:

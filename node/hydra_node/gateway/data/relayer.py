@@ -2,6 +2,10 @@
 
 A record is durable before the contributor gets an answer, and never changes. Each next step follows from the chain and
 is idempotent, so a crash loses nothing. The node's duties settle the bonds, as for any payer.
+
+A long campaign leaves thousands of records that only wait for its end. Each tick therefore reads the chain's events
+for the *active* records alone: those on their way to the reveal, and a few others in turn. The turns notice whatever
+is rare or not urgent, such as a reorg, a revocation from elsewhere, or a charge that has lapsed.
 """
 
 import asyncio
@@ -10,7 +14,7 @@ import logging
 import secrets
 import threading
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum, auto
@@ -36,7 +40,7 @@ from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.budget import DAY_SECONDS, BudgetCharge, Cost, RelayRefusedError, admit
 from hydra_node.gateway.data.examples import Example, examples_of, prompts_of
-from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld import large_nodes, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
@@ -45,6 +49,7 @@ from hydra_node.protocol.access import has_private_reference
 from hydra_node.protocol.campaigns.assignment import fetch_counts
 from hydra_node.protocol.campaigns.coverage import GROUP_FIELDS
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
+from hydra_node.protocol.campaigns.intake import intake_of
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_place
@@ -65,6 +70,7 @@ from hydra_node.web.cache import DocumentCache
 log = logging.getLogger(__name__)
 
 TICK_SECONDS = 1.0  # between looks at the submissions that browsers have queued
+REVISITED_PER_TICK = 16
 RETRY_SECONDS = 5.0
 REFUSED_RETRY_SECONDS = 600
 """Pause of a step that the token has refused, for example because the contributor is on its blocklist."""
@@ -102,6 +108,7 @@ class RelayStage(StrEnum):
 
 
 _LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same items may then be submitted again
+_UNFINISHED = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,8 +152,6 @@ class _Progress:
     error: str = ""
     published: bool = False
     erased: bool = False
-    paid: bool = False
-    pay_again_at: int = 0
 
 
 class Relayer:
@@ -183,6 +188,11 @@ class Relayer:
         self._prompts = DocumentCache(host.ipfs)  # apart, because visitors wait for them
         self._admission = threading.RLock()
         self._progress = defaultdict[str, _Progress](_Progress)
+        self._active: set[str] = set()
+        self._next_turn = 0  # the position among `submissions` of the next one to revisit
+        self._charges: dict[str, BudgetCharge] = {}  # as of each submission's last turn; they only fall with time
+        self._unpaid = defaultdict[int, set[str]](set)  # the accounts, by campaign
+        self._pay_errors: dict[tuple[int, str], str] = {}  # by campaign and account
         self._terms = partial(campaign_terms, client.history)
         self.now = 0
         self._finality_seconds = 0
@@ -230,11 +240,11 @@ class Relayer:
     def status(self, submission: Relayed) -> dict[str, Any]:
         """Return a submission's stage and, once it is scored, each item's score or reason and the pay."""
         stage = self._stage(submission)
-        progress = self._progress[submission.id]
+        pay_error = self._pay_errors.get((submission.campaign, submission.account), "")
         status: dict[str, Any] = {
             "stage": stage,
             "revoked": bool(self._events(Revoked, submission)),
-            "error": progress.error,
+            "error": self._progress[submission.id].error or pay_error,
             "pay_seconds": self.pay_seconds(submission.campaign),
         }
         result = self._result(submission.campaign)
@@ -249,7 +259,7 @@ class Relayer:
                 "groups": [dict(zip(GROUP_FIELDS, group, strict=True)) for group in scores.groups],
                 "amount_wei": str(entry.amount),
                 "currency": asdict(self.client.currency),
-                "paid": progress.paid,
+                "paid": submission.account not in self._unpaid[submission.campaign],
             }
         return status
 
@@ -272,7 +282,7 @@ class Relayer:
         return event.submission_id if event else 0
 
     def _events(self, kind: type[E], submission: Relayed) -> list[E]:
-        return self._history.find(kind, job_id=submission.campaign, submission_id=self._number(submission))
+        return self._history.find(kind, submission_id=self._number(submission))
 
     def _stage(self, submission: Relayed) -> RelayStage:
         job = lifecycle.job_state(self._history, submission.campaign)
@@ -339,11 +349,14 @@ class Relayer:
                 raise RelayRefusedError("the signature is out of date", remedy="submit again")
             # Deleting the submission would later delete the operator's own copy too.
             is_own = any(each.cid == new.cid for each in self.submissions.values())
-            if not is_own and Cid.parse(new.cid) in self._host.store.pins():
+            if not is_own and self._host.store.is_pinned(Cid.parse(new.cid)):
                 raise RelayRefusedError("the gateway already holds these items")
             self._host.ipfs.add(draft.payload)
             self._store.put(new.id, asdict(new))
             self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
+            self._charges[new.id] = self._charge(new, RelayStage.QUEUED)
+            self._unpaid[new.campaign].add(new.account)
+            self._active.add(new.id)
 
     def revoke(self, campaign: int, account: str, commitment: bytes, signature: bytes) -> None:
         """Revoke a submission at the gateway's expense, and return once that is mined. It is safe to repeat.
@@ -365,7 +378,7 @@ class Relayer:
         self._history.refresh()
         commits = self._history.find(Committed, job_id=campaign, contributor=account, commitment=commitment)
         # Only what passed the budget once is paid for, or anybody could spend the gateway's gas.
-        relayed = {self._number(each) for each in self.submissions.values() if each.commitment == commitment}
+        relayed = {self._number(each): each.id for each in self.submissions.values() if each.commitment == commitment}
         own = [each for each in commits if each.payer == self.client.address or each.submission_id in relayed]
         if not own:
             raise RelayRefusedError(
@@ -376,6 +389,7 @@ class Relayer:
             call = self.client.submissions.call("revokeFor", number, signature, gas=REVOKE_GAS)
             self.client.send(call, key=f"revoke-{number}-{commitment.hex()}")
             self._history.refresh()
+            self._active.update(relayed.values())  # so that its data is erased at once
 
     def _link_key(self, campaign: int, account: str, redemption: bytes) -> str:
         if not redemption:
@@ -387,27 +401,25 @@ class Relayer:
 
     def _was_sent(self, new: Relayed) -> bool:
         """Return whether the same account has submitted these items before. Other people may give the same answers."""
-        standing = (each for each in self.submissions.values() if self._stage(each) not in _LOST)
-        return any((each.campaign, each.account, each.cid) == (new.campaign, new.account, new.cid) for each in standing)
+        own = (each for each in self.submissions.values() if each.cid == new.cid and each.account == new.account)
+        return any(each.campaign == new.campaign and self._stage(each) not in _LOST for each in own)
 
     def _admit(self, new: Relayed) -> Relayed:
         """Return the submission with its costs, or raise RelayRefusedError."""
         client = self.client
-        stages = [(each, self._stage(each)) for each in self.submissions.values()]
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
-        for each, stage in stages:
-            if each.account == new.account and stage is RelayStage.QUEUED:  # both signatures would have the same nonce
-                raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
-        queued = [each for each, stage in stages if stage is RelayStage.QUEUED]
+        active = filter(None, map(self.submissions.get, list(self._active)))
+        queued = [each for each in active if self._stage(each) is RelayStage.QUEUED]
+        if any(each.account == new.account for each in queued):  # both signatures would have the same nonce
+            raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
         fee = self._max_fee(new, [each for each in queued if each.campaign == new.campaign])
         new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
-        admit(self._budget, [self._charge(each) for each, _ in stages], self._charge(new))
-        needs_gas = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
-        unfinished = [each for each, stage in stages if stage in needs_gas]
+        charges = list(self._charges.values())
+        admit(self._budget, charges, self._charge(new, RelayStage.QUEUED))
         ether = client.rpc.balance_of(client.address)
         tokens = client.token.balance_of(client.address) - self._owed()
-        if tokens < self._deposits([*queued, new]) or ether < sum(each.gas for each in (*unfinished, new)):
+        if tokens < self._deposits([*queued, new]) or ether < new.gas + sum(each.reserved_gas for each in charges):
             raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
         return new
 
@@ -426,25 +438,25 @@ class Relayer:
         if not invited and uninvited > free_items(self._history, new.campaign):
             raise RelayRefusedError("others came first, and the budget no longer covers all of these items")
         fee = actions.max_submission_fee(self.client, new.campaign, new.item_count, invited=invited, queued=counts)
-        paid = self._history.find(Committed, job_id=new.campaign, payer=self.client.address)
-        fees = sum(each.fee for each in paid) + sum(each.max_fee for each in ahead) + fee
+        fees = intake_of(self._history, new.campaign).fees[self.client.address]
+        fees += sum(each.max_fee for each in ahead) + fee
         fee_limit = lifecycle.job_state(self._history, new.campaign).reward // FEE_DIVISOR
-        if fees > fee_limit or self._overuses_invitation(new, paid):
+        if fees > fee_limit or self._overuses_invitation(new):
             raise RelayRefusedError(
                 "this gateway pays no more fees for the campaign", remedy="use another gateway, or the command line"
             )
         return fee
 
-    def _overuses_invitation(self, new: Relayed, paid: Sequence[Committed]) -> bool:
-        """Return whether a submission exceeds `INVITATION_FILLS`, after those that the gateway has `paid` for."""
+    def _overuses_invitation(self, new: Relayed) -> bool:
+        """Return whether a submission exceeds `INVITATION_FILLS`, after those that the gateway has paid for."""
         invited = self._history.latest(Invited, job_id=new.campaign, invitation=new.invitation)
-        sent = sum(each.item_count for each in paid if each.invitation == new.invitation)
+        sent = intake_of(self._history, new.campaign).paid_items[self.client.address, new.invitation]
         return invited is not None and sent + new.item_count > INVITATION_FILLS * invited.max_items
 
     def _deposits(self, submissions: Sequence[Relayed]) -> int:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
 
-    def _charge(self, each: Relayed) -> BudgetCharge:
+    def _charge(self, each: Relayed, stage: RelayStage) -> BudgetCharge:
         event = self._commit_event(each)
         settled = self._events(BondSettled, each)
         recent = self.now < each.created_at + DAY_SECONDS
@@ -455,7 +467,8 @@ class Relayer:
         bond = self._terms(each.campaign).bond if holds_bond else 0
         fee = event.fee if event else each.max_fee
         cost = Cost(fee + bond, each.gas, each.size) if recent else Cost(bond, 0, each.size)
-        return BudgetCharge(each.subnet, each.account, cost, recent, is_invited=each.invitation != ZERO_ADDRESS)
+        reserved_gas = each.gas if stage in _UNFINISHED else 0
+        return BudgetCharge(each.subnet, each.account, cost, recent, each.invitation != ZERO_ADDRESS, reserved_gas)
 
     # Transactions
 
@@ -464,11 +477,7 @@ class Relayer:
         """Follow the chain and advance every submission for the duration of the context."""
         tasks = TaskOwner()
         try:
-            stored: dict[str, dict[str, Any]] = await asyncio.to_thread(self._store.pending)
-            self.submissions = {key: Relayed(**record) for key, record in stored.items()}
-            self._finality_seconds = await asyncio.to_thread(finality_seconds, self.client)
-            await asyncio.to_thread(self._history.refresh)
-            self.now = self._history.now
+            await asyncio.to_thread(self._load)
             tasks.start(self._run(tasks))
             yield self
         finally:
@@ -477,6 +486,19 @@ class Relayer:
             self._references.close()
             self._prompts.close()
             self._results.close()
+
+    def _load(self) -> None:
+        """Read the stored records, and find out from the chain what each of them still needs and costs."""
+        stored: dict[str, dict[str, Any]] = self._store.pending()
+        self.submissions = {key: Relayed(**record) for key, record in stored.items()}
+        self._finality_seconds = finality_seconds(self.client)
+        self._history.refresh()
+        public = set(map(str, self._host.store.public()))
+        for each in self.submissions.values():
+            self._progress[each.id].published = each.cid in public
+            self._unpaid[each.campaign].add(each.account)
+        self._active.update(self.submissions)
+        self._due_steps()
 
     async def _run(self, tasks: TaskOwner) -> None:
         running = dict[str, asyncio.Task[None]]()
@@ -512,29 +534,53 @@ class Relayer:
     def _due_steps(self) -> dict[str, Callable[[], None]]:
         """Return the steps that are due. Steps of the same name must not overlap."""
         self.now = self._history.now
-        due: dict[str, Callable[[], None]] = {}
-        queued = []
-        for each in self.submissions.values():
+        due = self._due_payments()
+        queued, unneeded = [], []
+        for each in self._take_turns():
             stage = self._stage(each)
-            until = lifecycle.retained_until(self._history, each.campaign)
+            self._charges[each.id] = self._charge(each, stage)
             progress = self._progress[each.id]
             if stage is RelayStage.QUEUED:
                 queued.append(each)
-            elif stage is RelayStage.COMMITTED and self._commit_event(each, final=True) == self._commit_event(each):
-                due[each.id] = partial(each.reveal, self.client, self._number(each))
+            elif stage is RelayStage.COMMITTED:
+                if self._commit_event(each, final=True) == self._commit_event(each):
+                    due[each.id] = partial(each.reveal, self.client, self._number(each))
             elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not progress.published:
                 due[each.id] = partial(self._publish, each)
-            elif until is not None and self.now > until + DAY_SECONDS:  # its charges last a day
-                due[each.id] = partial(self._delete, each)
-            elif stage is RelayStage.REVOKED and not progress.erased:
-                due[each.id] = partial(self._erase, each)
-            elif stage is RelayStage.SCORED and not progress.paid and self.now >= progress.pay_again_at:
-                result = self._result(each.campaign)
-                if result:
-                    due[each.account] = partial(self._pay, each, result[1])
+            elif self._has_expired(each) or (stage is RelayStage.REVOKED and not progress.erased):
+                unneeded.append(each)
+            else:
+                self._active.remove(each.id)
         if queued:
             due["commit"] = partial(self._commit_all, queued)
+        if unneeded:
+            due["erase"] = partial(self._erase_all, unneeded)
         return due
+
+    def _take_turns(self) -> Iterator[Relayed]:
+        """Make the next few submissions active, and yield all active ones. Those that were deleted are forgotten."""
+        keys = list(self.submissions)
+        start = self._next_turn if self._next_turn < len(keys) else 0
+        self._next_turn = start + REVISITED_PER_TICK
+        self._active.update(keys[start : self._next_turn])
+        for key in list(self._active):
+            if each := self.submissions.get(key):
+                yield each
+            else:
+                self._active.remove(key)
+                self._charges.pop(key, None)
+                self._progress.pop(key, None)
+
+    def _due_payments(self) -> dict[str, Callable[[], None]]:
+        due: dict[str, Callable[[], None]] = {}
+        for campaign, accounts in list(self._unpaid.items()):
+            if accounts and (result := self._result(campaign)):
+                due |= {f"{campaign} {each}": partial(self._pay, campaign, each, result[1]) for each in list(accounts)}
+        return due
+
+    def _has_expired(self, each: Relayed) -> bool:
+        until = lifecycle.retained_until(self._history, each.campaign)
+        return until is not None and self.now > until + DAY_SECONDS  # its charges last a day
 
     def _commit_all(self, queued: Sequence[Relayed]) -> None:
         """Commit under one approval, so that the transactions can share a block."""
@@ -560,31 +606,32 @@ class Relayer:
         self._host.store.mark_public(Cid.parse(each.cid))
         self._progress[each.id].published = True
 
-    def _pay(self, each: Relayed, tree: RewardTree | None) -> None:
-        if tree is not None and tree.reward_of(each.account):
-            try:
-                claim(self.client, tree, each.account)
-            except RevertedError as error:  # the token blocks the account, for example
-                log.warning("failed to pay %s: %s", each.account, error)
-                self._progress[each.id].error = str(error)
-                self._progress[each.id].pay_again_at = self.now + REFUSED_RETRY_SECONDS
-                return
-        self._progress[each.id] = _Progress(published=True, paid=True)
+    def _pay(self, campaign: int, account: str, tree: RewardTree | None) -> None:
+        try:
+            if tree is not None:
+                claim(self.client, tree, account)
+        except RevertedError as error:  # the token blocks the account, for example
+            self._pay_errors[campaign, account] = str(error)
+            raise
+        self._pay_errors.pop((campaign, account), None)
+        self._unpaid[campaign].discard(account)
 
-    def _erase(self, each: Relayed) -> None:
-        """Delete a submission's file from the block store, unless another live submission has the same CID."""
-        with self._admission:
-            sharing = [other for other in self.submissions.values() if other.cid == each.cid and other.id != each.id]
-            if all(self._stage(other) in _LOST for other in sharing):
-                self._host.store.discard(Cid.parse(each.cid))
-            self._progress[each.id].erased = True
+    def _erase_all(self, unneeded: Sequence[Relayed]) -> None:
+        """Delete the files that no other live submission shares, and then the records that have expired.
 
-    def _delete(self, each: Relayed) -> None:
+        Deleting from the block store reads all of its pins, so it is done once for all these submissions.
+        """
         with self._admission:
-            self._erase(each)
-            self._store.delete(each.id)
-            self.submissions = {key: other for key, other in self.submissions.items() if key != each.id}
-            self._progress.pop(each.id, None)
+            keys, cids = {each.id for each in unneeded}, {each.cid for each in unneeded}
+            sharing = [each for each in self.submissions.values() if each.cid in cids and each.id not in keys]
+            cids -= {each.cid for each in sharing if self._stage(each) not in _LOST}
+            self._host.store.discard(*map(Cid.parse, cids))
+            for key in keys:
+                self._progress[key].erased = True
+            expired = {each.id for each in unneeded if self._has_expired(each)}
+            for key in expired:
+                self._store.delete(key)
+            self.submissions = {key: each for key, each in self.submissions.items() if key not in expired}
 
 
 def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> CampaignPolicy | None:
@@ -596,5 +643,5 @@ def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> Campa
 
 
 def _read_result(ipfs: IpfsClient, campaign: int, cid: str, root: bytes) -> tuple[Scores, RewardTree | None]:
-    document = ipfs.get_node(Cid.parse(cid), timeout=FETCH_TIMEOUT)
+    document = large_nodes.read(Cid.parse(cid), partial(ipfs.block, timeout=FETCH_TIMEOUT)).value
     return Scores.read(document), None if root == NO_ROOT else RewardTree.from_document(campaign, document, root)

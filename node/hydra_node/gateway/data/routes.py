@@ -24,7 +24,8 @@ from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
 from hydra_node.protocol.campaigns.assignment import most_needed, place_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
-from hydra_node.protocol.campaigns.invitations import committed_items
+from hydra_node.protocol.campaigns.intake import intake_of
+from hydra_node.protocol.campaigns.invitations import keys_used_by
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.roles.contributor.admission import find_admission
@@ -127,7 +128,7 @@ class DataApi:
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
             "max_items": uploads.max_items(policy),
             "items_wanted": policy.wanted_items(job.reward - job.validator_fee),
-            "items_submitted": committed_items(history, number),
+            "items_submitted": intake_of(history, number).items,
             "pay_seconds": self._relayer.pay_seconds(number),
             "price_wei": str(policy.price_wei),
             "seconds": self._relayer.commit_end(number) - self._relayer.now,
@@ -144,8 +145,7 @@ class DataApi:
                 found = find_admission(history, campaign, account, link_key, policy=policy)
             except HydraError as error:
                 # Whoever has used its link up has finished, and needs no remedy.
-                commits = history.find(Committed, job_id=campaign, contributor=account)
-                has_finished = any(each.invitation == link_key for each in commits)
+                has_finished = link_key in keys_used_by(history, campaign, account)
                 return {"invited": True, "room": 0} if has_finished else {"refusal": str(error)}
             return {
                 "invited": found.invitation is not None,

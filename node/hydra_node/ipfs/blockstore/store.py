@@ -55,7 +55,7 @@ class Usage(NamedTuple):
     size: int
 
 
-_parse_name = lru_cache(8192)(Cid.parse)  # the pins are listed again and again
+_parse_name = lru_cache(65_536)(Cid.parse)  # the pins are listed again and again, and each submission has one
 
 
 class _CidFolder:
@@ -65,7 +65,7 @@ class _CidFolder:
         self.path = path
 
     def __iter__(self) -> Iterator[Cid]:
-        for name in sorted(file.name for file in self.path.iterdir()):
+        for name in sorted(os.listdir(self.path)):  # noqa: PTH208  paths are slow
             with contextlib.suppress(InvalidCidError):
                 yield _parse_name(name)
 

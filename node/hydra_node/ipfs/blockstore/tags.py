@@ -11,7 +11,7 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 _MAX_BYTES = 32 * 1024
-_CACHED_TAGS = 8192
+_CACHED_TAGS = 65_536
 
 
 def node(name: str, file: Cid) -> dag.Node:

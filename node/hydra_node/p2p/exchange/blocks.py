@@ -59,6 +59,7 @@ HEDGE_SECONDS = 1.0
 FIRST_RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 4.0
 PIN_POLL_SECONDS = 0.2
+_PINS_PER_POLL = 500
 MAX_BANS = 4096
 BAN_SECONDS = 30 * 86_400.0
 ABSENCE_SECONDS = 300.0
@@ -126,7 +127,8 @@ class BlockExchange:
                 for pin, file in (await to_store_thread(self._files_of, pins - announced.keys())).items():
                     announced[pin] = file
                     await self.provide(file)
-            await asyncio.sleep(PIN_POLL_SECONDS)
+            # A look reads all pins, and a campaign adds thousands one by one. This keeps the share of time constant.
+            await asyncio.sleep(PIN_POLL_SECONDS * max(1, len(announced) / _PINS_PER_POLL))
 
     def _files_of(self, pins: Iterable[Cid]) -> dict[Cid, Cid]:
         return {pin: tags.read(self._store, pin)[1] for pin in pins}

@@ -17,7 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple, Self
 
-from hydra_node.chain.bindings.events import Committed, Invited
+from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets.splitting import DEFAULT_SHARE, MIN_SPEAKERS
@@ -26,6 +26,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.campaigns.invitations import keys_used_by
 
 _GOLDEN_RATIO = (1 + math.sqrt(5)) / 2  # its multiples spread evenly over a circle, however many there are
 ANSWERED = 255
@@ -120,7 +121,7 @@ def place_of(history: EventStore, campaign: int, contributor: str, link_key: str
     `link_key` is the address of the key in the contributor's link, if any.
     """
     ranks = history.fold(_RANKS, job_id=campaign)
-    used = [each.invitation for each in history.find(Committed, job_id=campaign, contributor=contributor)]
+    used = keys_used_by(history, campaign, contributor)
     for key in (link_key, contributor, *used):
         if key in ranks:
             return ReaderPlace.of_invitation(ranks[key], len(ranks))

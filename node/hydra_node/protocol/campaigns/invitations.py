@@ -10,7 +10,8 @@ from dataclasses import dataclass, field, replace
 from hydra_node.chain.bindings.events import Committed, InvitationRevoked, Invited
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
-from hydra_node.protocol.campaigns.queue import has_place
+from hydra_node.protocol.campaigns.intake import intake_of
+from hydra_node.protocol.campaigns.queue import placed_items
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,20 +59,17 @@ def invitations(history: EventStore, campaign: int, keys: Iterable[str] | None =
         if invited is None or (revoked and revoked.position() > invited.position()):
             continue
         found[key] = invitation_of(invited)
-        commits = history.find(Committed, job_id=campaign, invitation=key)
-        commits = [each for each in commits if each.position() > invited.position()]
-        if commits:
-            used = sum(each.item_count for each in commits if has_place(history, each))
-            found[key] = replace(found[key], contributor=commits[-1].contributor, used_items=used)
+        commit = intake_of(history, campaign).latest.get(key)
+        # A key can be revoked and invited again, but only while none of its commitments has a place.
+        if commit and commit.position() > invited.position():
+            used = placed_items(history, campaign, key)
+            found[key] = replace(found[key], contributor=commit.contributor, used_items=used)
     return found
 
 
-def committed_items(history: EventStore, campaign: int) -> int:
-    """Return how much of a campaign's room for items is taken."""
-    return history.fold(_COMMITTED_ITEMS, job_id=campaign)
-
-
-_COMMITTED_ITEMS: Fold[int] = Fold((Committed,), 0, lambda total, new: total + sum(each.item_count for each in new))
+def keys_used_by(history: EventStore, campaign: int, contributor: str) -> list[str]:
+    """Return the keys of the invitations under which a contributor has made the latest commitment."""
+    return [key for key, commit in intake_of(history, campaign).latest.items() if commit.contributor == contributor]
 
 
 def invitations_used(history: EventStore, campaign: int) -> Mapping[int, Invited]:

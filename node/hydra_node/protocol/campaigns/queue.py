@@ -6,15 +6,17 @@ A commitment leaves the queue if it is revoked before the campaign closes, or no
 """
 
 from collections.abc import Sequence
+from itertools import takewhile
 
 from hydra_node.chain.addresses import ZERO_ADDRESS
-from hydra_node.chain.bindings.events import Committed, Expired, InvitationRevoked, Invited, Revealed, Revoked
+from hydra_node.chain.bindings.events import Committed, InvitationRevoked, Invited, Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.documents import campaign_terms
+from hydra_node.protocol.campaigns.intake import intake_of
 
 _EXPIRIES_PER_TRANSACTION = 100
 
@@ -46,19 +48,28 @@ def wanted_items(history: EventStore, campaign: int) -> int:
 
 def free_items(history: EventStore, campaign: int) -> int:
     """Return how many items the next place can be guaranteed. The registry agrees after `expire_overdue`."""
-    queued = _strangers_items(history, campaign) + history.fold(_INVITED_ITEMS, history, job_id=campaign)
+    queued = placed_items(history, campaign, ZERO_ADDRESS) + history.fold(_INVITED_ITEMS, history, job_id=campaign)
     return max(0, wanted_items(history, campaign) - queued)
 
 
 def free_unchecked_items(history: EventStore, campaign: int) -> int:
     """Return how many unchecked items fit under the cap for strangers, even if all earlier ones are unchecked too."""
     cap = wanted_items(history, campaign) * UNCHECKED_PERCENT // 100
-    return max(0, cap - _strangers_items(history, campaign))
+    return max(0, cap - placed_items(history, campaign, ZERO_ADDRESS))
 
 
-def _strangers_items(history: EventStore, campaign: int) -> int:
-    commits = history.find(Committed, job_id=campaign, invitation=ZERO_ADDRESS)
-    return sum(commit.item_count for commit in commits if has_place(history, commit))
+def placed_items(history: EventStore, campaign: int, invitation: str) -> int:
+    """Return the items of the commitments that have a place under an invitation's key. Strangers' key is zero."""
+    overdue = sum(each.item_count for each in _overdue(history, campaign) if each.invitation == invitation)
+    return intake_of(history, campaign).standing_items[invitation] - overdue
+
+
+def _overdue(history: EventStore, campaign: int) -> list[Committed]:
+    """Return the commitments that can no longer be revealed, but that the registry has not expired yet."""
+    now = history.now  # first, so that the totals include every reveal up to that time
+    unrevealed = intake_of(history, campaign).unrevealed.values()
+    # Deadlines follow the order of the commitments.
+    return list(takewhile(lambda each: now >= reveal_deadline(history, each), unrevealed))
 
 
 def _add_invited(total: int, new: Sequence[Invited | InvitationRevoked], history: EventStore) -> int:
@@ -80,11 +91,7 @@ def expire_overdue(client: ChainClient, campaign: int) -> None:
 
     A contract cannot act when a time has come, so whoever is about to take a place calls this first.
     """
-    history = client.history
-    history.refresh()
-    gone = {event.submission_id for event in history.find(Expired, job_id=campaign)}
-    gone |= {event.submission_id for event in history.find(Revoked, job_id=campaign)}
-    commits = history.find(Committed, job_id=campaign)
-    overdue = sorted({each.submission_id for each in commits if not has_place(history, each)} - gone)
+    client.history.refresh()
+    overdue = [each.submission_id for each in _overdue(client.history, campaign)]
     for start in range(0, len(overdue), _EXPIRIES_PER_TRANSACTION):
         client.submissions.expire(overdue[start : start + _EXPIRIES_PER_TRANSACTION])

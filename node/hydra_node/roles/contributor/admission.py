@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from hydra_node.chain.addresses import ZERO_ADDRESS
-from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.documents import campaign_terms
-from hydra_node.protocol.campaigns.invitations import CampaignInvitation, committed_items, invitations
+from hydra_node.protocol.campaigns.intake import intake_of
+from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitations, keys_used_by
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.protocol.campaigns.queue import free_items, free_unchecked_items
 from hydra_node.system.terminal import pluralize
@@ -83,12 +83,11 @@ def find_admission(
         HydraError: The contributor can submit nothing.
     """
     terms = campaign_terms(history, campaign)
-    used_keys = [each.invitation for each in history.find(Committed, job_id=campaign, contributor=contributor)]
-    known = invitations(history, campaign, [contributor, link_key, *used_keys])
+    taken = intake_of(history, campaign)
+    known = invitations(history, campaign, [contributor, link_key, *keys_used_by(history, campaign, contributor)])
     invitation = _choose_invitation(known, contributor, link_key)
-    room = min(terms.max_items, terms.max_total_items - committed_items(history, campaign))
-    has_slot = len(history.find(Committed, job_id=campaign)) < terms.max_submissions
-    if not has_slot or room < (1 if invitation else MIN_ITEMS):
+    room = min(terms.max_items, terms.max_total_items - taken.items)
+    if taken.submissions >= terms.max_submissions or room < (1 if invitation else MIN_ITEMS):
         raise HydraError(f"campaign {campaign} is full")
     if invitation:
         room = min(room, invitation.room)

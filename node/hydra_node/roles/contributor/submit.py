@@ -38,6 +38,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.campaigns.custody import wait_until_held
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
+from hydra_node.protocol.campaigns.intake import intake_of
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.queue import expire_overdue, has_place, reveal_deadline
 from hydra_node.protocol.campaigns.scores import InvalidScoresError
@@ -430,14 +431,13 @@ def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0)
     """Reveal the final commitments that this account paid for, `after` this fraction of a window. Blocking."""
     secrets = SecretStore(host.directory / "secrets")
     history = client.history
-    closed = {each.submission_id for each in history.find(events.Revealed, job_id=campaign)}
-    closed |= {each.submission_id for each in history.find(events.Revoked, job_id=campaign)}
     window = lifecycle.job_state(history, campaign).window
     due = {
         each.commitment: each.submission_id
-        for each in history.find(events.Committed, final=True, job_id=campaign, payer=client.address)
-        if each.submission_id not in closed
+        for each in intake_of(history, campaign).unrevealed.values()
+        if each.payer == client.address
         and each.timestamp + after * window <= history.now < reveal_deadline(history, each)
+        and history.latest(events.Committed, final=True, submission_id=each.submission_id) == each
     }
     if not due:
         return

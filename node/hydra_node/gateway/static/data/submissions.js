@@ -74,6 +74,24 @@ async function restore(form, record) {
   return t("Your items are back in the form.");
 }
 
+/** The IDs of the submissions that were last seen waiting for their campaign's result. */
+const handedOver = new Set();
+
+/**
+ * Update the status of submissions. A speaker makes hundreds, and those that the validators hold all wait for the same
+ * result. So only one of them is asked about for each campaign, until its stage changes.
+ */
+async function refreshAll(form, all) {
+  const waiting = new Map(); // the shared status, by campaign
+  for (const each of all.filter(({ status }) => !status)) {
+    if (handedOver.has(each.id)) each.status = waiting.get(each.campaign);
+    if (!each.status) await refresh(form, each);
+    if (each.status.stage !== "revealed" || each.status.error) continue;
+    handedOver.add(each.id);
+    waiting.set(each.campaign, each.status);
+  }
+}
+
 /** Ask the gateway for a submission's status. */
 async function refresh(form, record) {
   try {
@@ -99,7 +117,7 @@ export async function showSubmissions(form) {
   if (at("data-form").inert) return; // a submission that is being sent would look lost
   if (form.chain) await recoverSubmissions();
   const all = await records.all();
-  for (const each of all.filter(({ status }) => !status)) await refresh(form, each);
+  await refreshAll(form, all);
   const key = JSON.stringify(all.map((each) => [summary(each), canRestore(form, each)]));
   if (key === at("submitted").dataset.key) return;
   at("submitted").dataset.key = key;

@@ -203,7 +203,7 @@ def quote_campaign(
     default_reward = max(wanted, MIN_DEFAULT_ITEMS) * client.currency.unit // _ITEMS_PER_CREDIT
     reward = default_reward if request.reward == "" else positive_amount(request.reward, client.currency)
     fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
-    bond = default_bond(client) if request.bond == "" else parse(str(request.bond))
+    bond = default_bond(client, invited_only=is_invited_only) if request.bond == "" else parse(str(request.bond))
     window = request.window or default_window(client, capacity.window)
     offer = Offer(reward, fee, request.commit_seconds or spare_seconds(client, DEFAULT_SECONDS), window)
     price = max(1, (reward - fee) // wanted)

@@ -90,7 +90,7 @@ class CampaignRequest(ScoringOptions):
     max_submissions: Annotated[int | None, Meta(ge=MIN_SUBMISSIONS, le=MAX_SUBMISSIONS)] = None
     """The most submissions that the campaign takes. Fees rise steeply toward this number. Default: twice `items`."""
     bond: Amount = ""
-    """Deposit for a submission. Default: 2 tokens (testnet: 0.2)."""
+    """Deposit for a submission. Default: 2 tokens (testnet: 0.2), or none if a hosted campaign is by invitation."""
     commit_seconds: Annotated[int | None, Meta(ge=1), COMMON] = None
     """The seconds for which a campaign accepts data, unless it is canceled sooner. Default: an hour, or a week on
     a hosted network."""
