@@ -58,6 +58,7 @@ BENCHMARKS = (
     Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
     Benchmark("audit_cost", "simulated work of validators, and what cheating earns"),
     Benchmark("hosted", "a tiny job on a hosted network behind home routers, from its command to its export"),
+    Benchmark("long_campaign", "the memory, CPU time and closing time of a host that collects hours of speech"),
     Benchmark("verify", "the workers' share of the CPU time of `job verify` on Ray"),
     Benchmark(
         "poisoning",

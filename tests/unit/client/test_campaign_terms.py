@@ -6,11 +6,13 @@ import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.ceilings import Ceilings
+from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS
 from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.terms import default_bond
 from hydra_node.roles.sponsor.campaigns.create import needs_invitations, quote_campaign, seconds_until_pay
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from tests.support.chain.profiles import limits_of
@@ -84,3 +86,9 @@ def test_only_a_hosted_network_has_a_default_reward(chain: MagicMock) -> None:
     chain.rpc.host_key = None
     with pytest.raises(HydraError, match="--reward is missing"):
         quote_campaign(chain, request, capacity, 400, is_invited_only=True)
+
+
+def test_only_a_hosted_campaign_for_invited_people_has_no_bond(chain: MagicMock) -> None:
+    assert default_bond(chain, invited_only=True) > 0
+    chain.deployment.chain_id = HOSTED_CHAIN
+    assert default_bond(chain, invited_only=True) == 0 < default_bond(chain, invited_only=False)

@@ -8,7 +8,7 @@ import pytest
 
 from hydra_node.chain.bindings.base import JobEvent
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol import access
 
@@ -24,8 +24,10 @@ def test_a_part_of_a_dataset_is_served_while_the_rest_is_missing(
         return cid
 
     early, late, unrelated = (block(Multicodec.RAW, row) for row in (b"early", b"late", b"unrelated"))
-    partitions = [block(Multicodec.DAG_CBOR, dag.encode([shard])) for shard in (early, late)]
-    dataset = block(Multicodec.DAG_CBOR, dag.encode([*partitions]))
+    folders = [{"shard": unixfs.UnixfsEntry(shard, 1, 1)} for shard in (early, late)]
+    partitions = [unixfs.put_directory(folder, blocks.__setitem__).cid for folder in folders]
+    manifest_part = block(Multicodec.DAG_CBOR, dag.encode([*partitions]))
+    dataset = block(Multicodec.DAG_CBOR, dag.encode({"partitions": {"/parts": [manifest_part]}}))
     job = Mock()
 
     class DatasetAccess(access.BlockAccess):
@@ -38,10 +40,11 @@ def test_a_part_of_a_dataset_is_served_while_the_rest_is_missing(
     history = Mock(find=lambda _kind: [job], latest=lambda _kind, job_id: job)
     allows = DatasetAccess(Mock(store=store), Mock(history=history)).allows
 
-    store.put_all({cid: blocks[cid] for cid in (dataset, partitions[0], early, unrelated)})
+    store.put_all({cid: blocks[cid] for cid in (dataset, manifest_part, partitions[0], early, unrelated)})
     assert allows("trainer", partitions[0]) and allows("trainer", early)
     assert not allows("trainer", unrelated)
-    assert allows("member", dataset) and not allows("member", partitions[0]) and not allows("member", early)
+    assert allows("member", dataset) and allows("member", manifest_part)
+    assert not allows("member", partitions[0]) and not allows("member", early)
 
     store.put_all({cid: blocks[cid] for cid in (partitions[1], late)})
     assert allows("trainer", late) and not allows("member", late)

@@ -156,7 +156,7 @@ def test_a_strangers_guarantee_ends_at_the_cap_if_no_item_can_be_checked() -> No
     terms = MagicMock(price=1, max_items=100, max_total_items=200, max_submissions=64, invited_only=False)
     history.emit(JobUpdated, job_id=1, job=MagicMock(reward=105, validator_fee=5))
     history.emit(CampaignOpened, job_id=1, terms=terms)
-    history.emit(Committed, job_id=1, submission_id=1, item_count=30, invitation=ZERO_ADDRESS)
+    history.emit(Committed, job_id=1, submission_id=1, item_count=30, fee=0, invitation=ZERO_ADDRESS)
     history.emit(Revealed, job_id=1, submission_id=1)
     with_numeric_label = POLICY.replace(columns=(POLICY.columns[0], Column(name="age", kind="number", role="label")))
     assert find_admission(history, 1, "ada", policy=POLICY).room == 70
