@@ -15,7 +15,6 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.projection import projection_of, validator_weights
 from hydra_node.chain.enums import Role
 from hydra_node.p2p.identity import Identity, verify
-from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.seats import candidates, free_stake
@@ -66,7 +65,6 @@ def poll(client: Any) -> None:
     rendezvous.validator_peers(client)
     head_of(history, JOB)
     projection_of(history)
-    invitations_used(history, CAMPAIGN)
 
 
 def lines_of_poll(client: Any) -> int:

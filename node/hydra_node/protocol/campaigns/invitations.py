@@ -4,11 +4,10 @@ An invitation is known by its key. That is the invited contributor's address or,
 key that the link contains. The registry enforces every rule; these functions only read what it has admitted.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
-from hydra_node.chain.bindings.events import Committed, InvitationRevoked, Invited
-from hydra_node.chain.events.index import Fold
+from hydra_node.chain.bindings.events import InvitationRevoked, Invited
 from hydra_node.chain.events.store import EventStore
 from hydra_node.protocol.campaigns.intake import intake_of
 from hydra_node.protocol.campaigns.queue import placed_items
@@ -70,20 +69,3 @@ def invitations(history: EventStore, campaign: int, keys: Iterable[str] | None =
 def keys_used_by(history: EventStore, campaign: int, contributor: str) -> list[str]:
     """Return the keys of the invitations under which a contributor has made the latest commitment."""
     return [key for key, commit in intake_of(history, campaign).latest.items() if commit.contributor == contributor]
-
-
-def invitations_used(history: EventStore, campaign: int) -> Mapping[int, Invited]:
-    """Return the invitation under which each invited submission was committed, by the submission's ID."""
-    return history.fold(_USED, history, job_id=campaign)
-
-
-def _add_used(previous: dict[int, Invited], new: Sequence[Committed], history: EventStore) -> dict[int, Invited]:
-    found = previous.copy()
-    for commit in new:
-        invited = history.latest(Invited, before=commit, job_id=commit.job_id, invitation=commit.invitation)
-        if invited:
-            found[commit.submission_id] = invited
-    return found
-
-
-_USED: Fold[dict[int, Invited]] = Fold((Committed,), {}, _add_used)
