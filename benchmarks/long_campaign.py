@@ -151,7 +151,8 @@ def open_campaign(organizer: Client, case: Case, folder: Path) -> Campaign:
     prompts = folder / "sentences.txt"
     prompts.write_text("\n".join(babble.sentences(wanted, np.random.default_rng(0))), encoding="utf-8")
     encoder = "" if case.has_model else "none"
-    return organizer.create_campaign(CampaignRequest(prompts=prompts, items=wanted, reward=10_000, encoder=encoder))
+    hours = wanted * case.clip_seconds / 3600
+    return organizer.create_campaign(CampaignRequest(prompts=prompts, hours=hours, items=wanted, encoder=encoder))
 
 
 def invite(campaign: Campaign, case: Case, page_link: str) -> list[RecordingPhone]:
