@@ -52,7 +52,7 @@ from hydra_node import Campaign, CampaignRequest, Client, Config, HostedNetwork
 from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.devnet.chains import free_port
-from hydra_node.events import Listener
+from hydra_node.events import Listener, Topic
 from hydra_node.protocol.campaigns.checks import fetch_checks
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.intake import intake_of
@@ -149,7 +149,8 @@ def open_campaign(organizer: Client, case: Case, folder: Path) -> Campaign:
     """Open a campaign that has a sentence for every clip, and that leaves its limits to Hydra's defaults."""
     wanted = max(100, case.people * case.clips_per_person)
     prompts = folder / "sentences.txt"
-    prompts.write_text("\n".join(babble.sentences(wanted, np.random.default_rng(0))), encoding="utf-8")
+    sentences = babble.sentences(wanted, case.clip_seconds, np.random.default_rng(0))
+    prompts.write_text("\n".join(sentences), encoding="utf-8")
     encoder = "" if case.has_model else "none"
     hours = wanted * case.clip_seconds / 3600
     return organizer.create_campaign(CampaignRequest(prompts=prompts, hours=hours, items=wanted, encoder=encoder))
@@ -227,7 +228,7 @@ def count_dataset(home: Path, campaign: int) -> int:
     command = [sys.executable, "-m", "hydra_node", "job", "wait", str(campaign), "--yes", "--json"]
     environment = os.environ | {"HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     events = finish(supervisor.start("the organizer's command", command, home / "wait.log", environment=environment))
-    return int(events["dataset_built"]["items"])
+    return int(events[Topic.DATASET_BUILT]["items"])
 
 
 def measure(case: Case, folder: Path) -> tuple[list[Row], int]:

@@ -16,6 +16,7 @@ _PHONE_SECONDS = (0.04, 0.12)
 _VOICED_SHARE = 0.75
 _PAUSE_SHARE = 0.08  # of a clip, before the speech and again after it
 _ROOM_NOISE = 0.002  # relative to the peak
+_WORDS_PER_SECOND = 1.5
 _LETTERS = ("bdfgklmnprstvwyz", "aeiou")
 
 
@@ -46,13 +47,14 @@ def _phone(length: int, pitch_hertz: float, random: np.random.Generator) -> NDAr
     return np.asarray(wave / np.abs(wave).max() * envelope * random.uniform(0.3, 1))
 
 
-def sentences(count: int, random: np.random.Generator) -> list[str]:
-    """Return distinct sentences of five to nine made-up words."""
+def sentences(count: int, seconds: float, random: np.random.Generator) -> list[str]:
+    """Return distinct sentences of made-up words that take about so many `seconds` to read, but at least two words."""
+    words = max(2, round(_WORDS_PER_SECOND * seconds))
 
     def word() -> str:
         return "".join(letters[random.integers(len(letters))] for letters in _LETTERS * int(random.integers(1, 4)))
 
     found: dict[str, None] = {}
     while len(found) < count:
-        found[" ".join(word() for _ in range(random.integers(5, 10))).capitalize() + "."] = None
+        found[" ".join(word() for _ in range(words)).capitalize() + "."] = None
     return list(found)
