@@ -78,7 +78,6 @@ class Page:
         self.client.submissions.intake.return_value = MagicMock(submissions=count, item_count=ITEMS * count)
         self.client.rpc.balance_of.return_value = self.client.token.balance_of.return_value = 10**30
         self.host = MagicMock(directory=folder)
-        self.host.store.public.return_value = {each.cid for each in self.records}
         self.relayer = Relayer(self.host, self.client, Cost(10**30, 10**30, 4 * 100 * (count + 1)))
         self.relayer._store = MagicMock(pending=lambda: {each.id: module.asdict(each) for each in self.records})
         self.relayer._load()

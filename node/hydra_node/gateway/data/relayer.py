@@ -150,7 +150,6 @@ class _Progress:
     """What this process has done for a submission. After a restart, these steps are harmlessly repeated."""
 
     error: str = ""
-    published: bool = False
     erased: bool = False
 
 
@@ -493,9 +492,7 @@ class Relayer:
         self.submissions = {key: Relayed(**record) for key, record in stored.items()}
         self._finality_seconds = finality_seconds(self.client)
         self._history.refresh()
-        public = set(map(str, self._host.store.public()))
         for each in self.submissions.values():
-            self._progress[each.id].published = each.cid in public
             self._unpaid[each.campaign].add(each.account)
         self._active.update(self.submissions)
         self._due_steps()
@@ -539,15 +536,16 @@ class Relayer:
         for each in self._take_turns():
             stage = self._stage(each)
             self._charges[each.id] = self._charge(each, stage)
-            progress = self._progress[each.id]
+            cid = Cid.parse(each.cid)
             if stage is RelayStage.QUEUED:
                 queued.append(each)
             elif stage is RelayStage.COMMITTED:
                 if self._commit_event(each, final=True) == self._commit_event(each):
                     due[each.id] = partial(each.reveal, self.client, self._number(each))
-            elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not progress.published:
-                due[each.id] = partial(self._publish, each)
-            elif self._has_expired(each) or (stage is RelayStage.REVOKED and not progress.erased):
+            elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not self._host.store.is_public(cid):
+                # Not before the reveal, when others could still commit to a copy.
+                due[each.id] = partial(self._host.store.mark_public, cid)
+            elif self._has_expired(each) or (stage is RelayStage.REVOKED and not self._progress[each.id].erased):
                 unneeded.append(each)
             else:
                 self._active.remove(each.id)
@@ -600,11 +598,6 @@ class Relayer:
             self._history.refresh()
             if not self._number(each):  # otherwise someone else has sent it first
                 self._progress[each.id].error = str(error)
-
-    def _publish(self, each: Relayed) -> None:
-        # Not before the reveal, when others could still commit to a copy.
-        self._host.store.mark_public(Cid.parse(each.cid))
-        self._progress[each.id].published = True
 
     def _pay(self, campaign: int, account: str, tree: RewardTree | None) -> None:
         try:

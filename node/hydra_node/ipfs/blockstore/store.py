@@ -289,6 +289,10 @@ class BlockStore:
         """Allow a stored or wanted DAG to be copied to the IPFS network for as long as it is stored. Does not pin."""
         self._public.add(cid)
 
+    def is_public(self, cid: Cid) -> bool:
+        """Return whether `mark_public` has been called for this root."""
+        return cid in self._public
+
     def public(self) -> set[Cid]:
         """Return the public roots that are stored. Some of their descendants may be missing."""
         return {cid for cid in self._public if self.has(cid)}

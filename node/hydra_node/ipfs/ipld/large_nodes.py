@@ -10,6 +10,7 @@ ordinary ones, so pinning the root keeps the parts. A part never has parts of it
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import accumulate, groupby
 from typing import NamedTuple
 
 from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
@@ -21,7 +22,7 @@ MAX_BYTES = 16 * 2**20
 """The most bytes in all parts of a document. The scores of the largest campaign take about 13 MB."""
 MAX_PARTS = 256
 _INLINE_BYTES = 32 * 1024  # a list of up to this size stays in the root
-_PART_BYTES = 256 * 1024  # only a part with a single element is larger
+_PART_BYTES = 256 * 1024  # a part may exceed this by its first element
 
 
 class LargeNode(NamedTuple):
@@ -66,16 +67,10 @@ def split(node: Mapping[str, dag.Node], put: Callable[[dag.Node], Cid], keep: Co
 
 
 def _divide(elements: Sequence[dag.Node]) -> Iterator[list[dag.Node]]:
-    part: list[dag.Node] = []
-    filled = 0
-    for element in elements:
-        size = len(dag.encode(element))
-        if part and filled + size > _PART_BYTES:
-            yield part
-            part, filled = [], 0
-        part.append(element)
-        filled += size
-    yield part
+    """Yield the runs of elements whose encodings end within the same stretch of `_PART_BYTES`."""
+    ends = list(accumulate(len(dag.encode(element)) for element in elements))
+    for _, indices in groupby(range(len(elements)), key=lambda index: ends[index] // _PART_BYTES):
+        yield [elements[index] for index in indices]
 
 
 def read(root: Cid, get_block: Callable[[Cid], bytes]) -> LargeNode:
