@@ -62,7 +62,7 @@ from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 
-PASSWORD = "the organizer's password"  # noqa: S105  of a wallet that lives for one run
+PASSWORD = "the organizer's password"
 ONLINE_PHONES = 30
 LINKS_AT_ONCE = 100
 SAMPLE_SECONDS = 1.0

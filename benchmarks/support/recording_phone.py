@@ -58,7 +58,7 @@ class RecordingPhone:
         cookies = aiohttp.CookieJar(unsafe=True)  # the page's address is an IP address
         async with aiohttp.ClientSession(connector=connector, cookie_jar=cookies, timeout=timeout) as self._http:
             await (await self._http.get(self.link)).read()
-            while not (offer := await self._ask("/data/campaigns"))["campaigns"]:
+            while not (offer := await self._ask("/data/campaigns"))["campaigns"]:  # noqa: ASYNC110  the page polls
                 await asyncio.sleep(POLL_SECONDS)
             answered: list[int] = []
             while len(answered) < clips:
