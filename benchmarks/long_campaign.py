@@ -21,6 +21,7 @@ only when every clip has its check, as a review would need, and `backlog_seconds
 - `host_cpu_seconds_per_audio_second`: the same for all of the host's processes, among them the chain and the page.
 - `close_seconds`: from the organizer's closing of the campaign until the last person has been paid.
 - `first_upload_seconds` and `last_upload_seconds`: from an upload to its thanks, in the first and in the last tenth.
+  Most of that time is the wait behind the other phones.
 - `accepted_clips`: the clips that the validator has accepted. The others are printed with their reasons.
 
 The benchmark fails if a clip is refused, gets no verdict, or is accepted but missing from the dataset. It needs Linux.
