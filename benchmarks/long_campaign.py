@@ -260,7 +260,7 @@ def measure(case: Case, folder: Path) -> tuple[list[Row], int]:
     audio_seconds = case.clips * case.clip_seconds
     uploads = [seconds for _, seconds in sorted(upload for phone in phones for upload in phone.uploads)]
     tenth = math.ceil(len(uploads) / 10)
-    figures = [
+    figures: list[tuple[str, str, list[float]]] = [
         ("peak_bytes", "B", [meter.peak_bytes]),
         ("cpu_seconds_per_audio_second", "s/s", [validator_seconds / audio_seconds]),
         ("host_cpu_seconds_per_audio_second", "s/s", [host_seconds / audio_seconds]),

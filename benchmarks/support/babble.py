@@ -36,7 +36,7 @@ def speak(seconds: float, pitch_hertz: float, random: np.random.Generator) -> Cl
 def _phone(length: int, pitch_hertz: float, random: np.random.Generator) -> NDArray[np.float64]:
     wave = random.normal(size=length)
     if random.random() < _VOICED_SHARE:
-        pitch = pitch_hertz * np.linspace(*random.uniform(0.8, 1.25, 2), length)
+        pitch = pitch_hertz * np.linspace(random.uniform(0.8, 1.25), random.uniform(0.8, 1.25), length)
         pulses = np.diff(np.floor(np.cumsum(pitch) / SAMPLE_RATE), prepend=0)
         wave = pulses + 0.01 * wave
     radius = np.exp(-np.pi * _BANDWIDTH_HERTZ / SAMPLE_RATE)

@@ -108,7 +108,7 @@ class RecordingPhone:
         while True:
             await asyncio.sleep(POLL_SECONDS)
             await self._ask("/data/campaigns")
-            await self._ask(self._route("admission"), **self._visitor)
+            await self._ask(self._route("admission"), None, **self._visitor)
             status = await self._ask(f"/data/submissions/{self.submissions[-1]}")
             if status["stage"] in stages:
                 return

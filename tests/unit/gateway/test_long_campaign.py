@@ -4,7 +4,7 @@ import contextlib
 import sqlite3
 import sys
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
@@ -15,6 +15,7 @@ from eth_utils.address import to_checksum_address
 from harness import past_jobs
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
+from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Kind, State
 from hydra_node.chain.events import store
 from hydra_node.chain.events.archive import INDEXES, Archive
@@ -79,7 +80,7 @@ class Page:
         self.client.rpc.balance_of.return_value = self.client.token.balance_of.return_value = 10**30
         self.host = MagicMock(directory=folder)
         self.relayer = Relayer(self.host, self.client, Cost(10**30, 10**30, 4 * 100 * (count + 1)))
-        self.relayer._store = MagicMock(pending=lambda: {each.id: module.asdict(each) for each in self.records})
+        self.relayer._store = MagicMock(pending=lambda: {each.id: asdict(each) for each in self.records})
         self.relayer._load()
 
     def emit(self, kind: type[ContractEvent], **fields: Any) -> None:
@@ -108,7 +109,7 @@ def no_chain(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "chain_name", lambda _rpc: "chain")
     monkeypatch.setattr(module, "finality_seconds", lambda _client: 0)
     monkeypatch.setattr(module, "market_fees", lambda _rpc: MagicMock(limit=1))
-    monkeypatch.setattr(module.actions, "max_submission_fee", lambda *_, **__: 0)
+    monkeypatch.setattr(actions, "max_submission_fee", lambda *_, **__: 0)
 
 
 def actions_of(page: Page) -> dict[str, Callable[[], object]]:

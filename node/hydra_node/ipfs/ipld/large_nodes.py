@@ -102,7 +102,7 @@ def read(root: Cid, get_block: Callable[[Cid], bytes]) -> LargeNode:
 
     def join(value: dag.Node) -> dag.Node:
         match value:
-            case {"/parts": list(parts)} if len(value) == 1:  # another key could hide a link from the caller's schema
+            case {"/parts": list(parts), **others} if not others:  # those could hide a link from the caller's schema
                 return [element for cid in parts for element in read_part(cid)]
             case dict():
                 return {key: join(each) for key, each in value.items()}
