@@ -49,10 +49,9 @@ from hydra_node.protocol.access import has_private_reference
 from hydra_node.protocol.campaigns.assignment import fetch_counts
 from hydra_node.protocol.campaigns.coverage import GROUP_FIELDS
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
-from hydra_node.protocol.campaigns.intake import intake_of
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_place
+from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_place, intake_of
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result

@@ -24,10 +24,10 @@ from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
 from hydra_node.protocol.campaigns.assignment import most_needed, place_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
-from hydra_node.protocol.campaigns.intake import intake_of
 from hydra_node.protocol.campaigns.invitations import keys_used_by
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.protocol.campaigns.queue import intake_of
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.web.server import IDLE_SECONDS, client_subnet
 

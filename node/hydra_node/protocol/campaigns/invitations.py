@@ -9,8 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from hydra_node.chain.bindings.events import InvitationRevoked, Invited
 from hydra_node.chain.events.store import EventStore
-from hydra_node.protocol.campaigns.intake import intake_of
-from hydra_node.protocol.campaigns.queue import placed_items
+from hydra_node.protocol.campaigns.queue import intake_of, placed_items
 
 
 @dataclass(frozen=True, slots=True)

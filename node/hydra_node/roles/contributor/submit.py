@@ -38,9 +38,8 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.campaigns.custody import wait_until_held
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
-from hydra_node.protocol.campaigns.intake import intake_of
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.queue import expire_overdue, has_place, reveal_deadline
+from hydra_node.protocol.campaigns.queue import expire_overdue, has_place, intake_of, reveal_deadline
 from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs.registration import committee_peers
