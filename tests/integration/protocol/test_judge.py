@@ -115,7 +115,6 @@ async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> 
         for changes, max_items, reason in (
             ({"reference": garbage}, 200, "payload"),
             ({}, 5000, "too short"),
-            ({}, 10**5, "do not fit"),
         ):
             policy = campaign.policy.replace(max_items=max_items, **changes)
             job = await campaign.sponsor.open_campaign(

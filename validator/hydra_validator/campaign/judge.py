@@ -139,7 +139,9 @@ class CampaignJudge(Judge):
             campaign = await self._load()
             terms = self._terms
             capacity = campaign.scoring.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
-            capacity = replace(capacity, max_total_items=terms.max_total_items)
+            # A host has chosen its sponsors and contributors. Anywhere else, they may all send the largest items.
+            usual_bytes = campaign.policy.usual_item_bytes if self._client.rpc.host_key else 0
+            capacity = replace(capacity, max_total_items=terms.max_total_items, usual_item_bytes=usual_bytes)
             capacity.check(self._job.window)
             await self._watch.call(lambda: capacity.check_ceilings(self._client.ceilings))
             await asyncio.to_thread(self._check_machine, capacity)

@@ -73,7 +73,9 @@ class LocalCampaign:
             campaign = cls.from_table(table, wants=options.wants)
         if options.has_prompts:
             source = names.resolve(session, options.prompts)
-            prompts = open_prompts(session, source, columns, campaign.view, campaign.reference, publishes=False)
+            prompts = open_prompts(
+                session, source, columns, campaign.view, campaign.reference, publishes=False, details=options.details
+            )
             campaign = replace(campaign, view=prompts.view, prompts=prompts)
         return replace(campaign, wants=parse_wants(options.wants, campaign.view))
 

@@ -107,7 +107,7 @@ def _print_campaign(output: Output, status: CampaignStatus, currency: Currency) 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
     from hydra_node.datasets.audio import SAMPLE_RATE  # imports NumPy
 
-    hidden = ("columns", "version", "wants", "reference_counts", "reference_lineage")
+    hidden = ("columns", "version", "wants", "reference_counts", "reference_lineage", "usual_item_bytes")
     fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
     fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
     fields["instructions"] = " ".join(policy.instructions.split()) or None

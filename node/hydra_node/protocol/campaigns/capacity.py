@@ -32,7 +32,8 @@ _LABEL_ITEMS, _SECONDS_PER_PRODUCT = 2048, 5e-10  # the label check inverts a ma
 _MOST_ENCODER_BYTES = 130_000_000
 """The rest of the multilingual encoder is vocabulary, which takes no time. Validators time a model before accepting."""
 _IMAGE_TOKENS = 65
-_PHOTO_SECONDS = 0.03  # to align one photo with earlier ones
+_PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
+_FINGERPRINT_SHARE = 0.6  # of the size of a recording
 _INDEX_BYTES, _INDEX_COPIES = 1000, 5  # for each row: its digests and scores, and its vectors while the index grows
 _PAYLOAD_COPIES = 4  # of the one submission that is being scored
 _CLIP_SECONDS, _SECONDS_PER_CLIP_BYTE = 0.12, 2e-7  # to align one recording with earlier ones, and for its spectrogram
@@ -52,7 +53,13 @@ def payload_limit(view: RowView, count: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """A campaign with as many submissions and items as its terms admit. `model_bytes` is keyed by role."""
+    """A campaign with as many submissions and items as its terms admit.
+
+    Attributes:
+        model_bytes: The size of each pretrained model, by role.
+        usual_item_bytes: The average size that the sponsor expects, if validators believe the sponsor. Only a hosted
+            network's validator does. With 0, every item counts at the largest size that the columns admit.
+    """
 
     view: RowView
     reference_items: int
@@ -60,6 +67,7 @@ class Capacity:
     max_items: int
     model_bytes: Mapping[str, int] = field(default_factory=dict)
     max_total_items: int = MAX_TOTAL_ITEMS
+    usual_item_bytes: int = 0
 
     @property
     def submitted_items(self) -> int:
@@ -71,8 +79,21 @@ class Capacity:
 
     @property
     def disk_bytes(self) -> int:
+        """The submissions and the models, and the features that a validator caches until the campaign ends."""
+        per_item = _INDEX_BYTES + _INDEX_COPIES * self._width
+        if self.view.modality == "audio":
+            per_item += math.ceil(_FINGERPRINT_SHARE * self._mean_item_bytes)
+        return self._download_bytes + self.submitted_items * (per_item + _PHOTO_BYTES * self.view.is_picture)
+
+    @property
+    def _download_bytes(self) -> int:
         mean_items = math.ceil(self.submitted_items / max(1, self.max_submissions))
-        return self.max_submissions * payload_limit(self.view, mean_items) + sum(self.model_bytes.values())
+        payloads = self.max_submissions * items.payload_limit(self._mean_item_bytes, mean_items)
+        return payloads + sum(self.model_bytes.values())
+
+    @property
+    def _mean_item_bytes(self) -> int:
+        return min(self.usual_item_bytes or self.view.item_bytes, self.view.item_bytes)
 
     @property
     def memory_bytes(self) -> int:
@@ -113,7 +134,7 @@ class Capacity:
         if self.view.modality == "text":
             per_item += _SECONDS_PER_TEXT_BYTE * self.view.item_bytes
         if self.view.modality == "audio":
-            per_item += _CLIP_SECONDS + _SECONDS_PER_CLIP_BYTE * self.view.item_bytes
+            per_item += _CLIP_SECONDS + _SECONDS_PER_CLIP_BYTE * self._mean_item_bytes
         per_pair = 3e-8 + 1e-10 * self._width
         scoring = self.rows * (per_item + per_pair * self.rows)
         loading = _LOADING_SECONDS if self.model_bytes else 0
@@ -138,7 +159,7 @@ class Capacity:
     @property
     def window(self) -> int:
         """Seconds per phase. In the commit phase, a validator may have to both fetch and score everything."""
-        fetching = self.max_submissions / FETCHES_PER_SECOND + self.disk_bytes / LINK_BYTES_PER_SECOND
+        fetching = self.max_submissions / FETCHES_PER_SECOND + self._download_bytes / LINK_BYTES_PER_SECOND
         return math.ceil(fetching + TIME_MARGIN * self.compute_seconds)
 
     def check(self, window: int) -> None:

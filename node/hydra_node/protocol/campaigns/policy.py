@@ -97,6 +97,8 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     license: Annotated[str, Meta(min_length=1, max_length=200)]  # of the reference and of every submission
     consent: Annotated[str, Meta(min_length=1, max_length=2000)]  # consent statement for contributors
     max_items: Annotated[int, Meta(ge=MIN_ITEMS, le=100_000)]
+    # The average size that the sponsor expects, or 0. See `Capacity`.
+    usual_item_bytes: Annotated[int, Meta(ge=0, le=items.MAX_ITEM_BYTES)] = 0
     # What an ordinary item earns, as long as the reward lasts.
     price_wei: Annotated[int, Meta(gt=0)]
     wants: Annotated[tuple[WantedGroup, ...], Meta(max_length=MAX_WANTS)] = ()  # groups to count and to pay more for

@@ -7,8 +7,8 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.protocol.campaigns.capacity import TIME_MARGIN
 
+_WINDOW_DIVISOR = 10  # a window allows for twice the work, of which four fifths are done when submissions arrive
 _FINALITY_WAITS = 3  # before ballots are committed, before they are revealed, and for the pay itself
 _MINUTE, _HOUR, _DAY = 60, 3600, 86_400
 
@@ -16,9 +16,9 @@ _MINUTE, _HOUR, _DAY = 60, 3600, 86_400
 def settling_seconds(window: int, appeal_seconds: int, finality_seconds: int) -> int:
     """Return the time from the close of a campaign to its pay, if it is full.
 
-    A phase of the vote ends as soon as every member has acted, so the vote takes little more than one scoring.
+    A phase of the vote ends as soon as every member has acted, so the vote takes little more than the final scoring.
     """
-    scoring = max(0, window - finality_seconds) // TIME_MARGIN
+    scoring = max(0, window - finality_seconds) // _WINDOW_DIVISOR
     return scoring + appeal_seconds + _FINALITY_WAITS * finality_seconds
 
 

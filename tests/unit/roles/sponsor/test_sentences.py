@@ -133,6 +133,15 @@ def test_the_hours_that_a_refusal_names_fit_the_host(item_bytes: int) -> None:
         plan(1.05 * hours)
 
 
+def test_a_laptop_takes_fifty_hours_in_submissions_of_five_clips() -> None:
+    laptop = HostResources(memory=3 * GIGABYTE, disk=30 * GIGABYTE)
+    view = RowView((Column("audio", "audio", shape=(30 * 16_000,)), *SPEECH_VIEW.columns[1:]))
+    request = CampaignRequest(prompts="sentences.txt", hours=50)
+    capacity = plan_for_host(laptop, request, Capacity(view, 0, 0, 0, {"encoder": 151_000_000}), 36_000, 160_000)
+    capacity.check(48 * 3600)
+    assert capacity.max_submissions >= 2 * 36_000 / 5
+
+
 @pytest.mark.parametrize(
     ("options", "reason"), [({}, "needs sentences"), ({"prompts": "a.txt", "languages": ["Yoruba"]}, "ISO 639")]
 )

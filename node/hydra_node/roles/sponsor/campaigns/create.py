@@ -115,6 +115,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     offer, terms, price = quote_campaign(client, request, capacity, wanted, is_invited_only=is_invited_only)
     decided = {
         "max_items": terms.max_items,
+        "usual_item_bytes": capacity.usual_item_bytes,
         "price_wei": price,
         "wants": wants,
         "languages": languages,

@@ -1,12 +1,13 @@
 """Refuse a campaign that the host of a network could not hold, before anything is opened.
 
-The host's validator declines a campaign unless the disk could take the largest items in every place, besides what it
-has reserved for other jobs. What really arrives is smaller, but is stored several times on that same disk. The
-reservation occupies no space, so the larger of the two amounts decides, and not their sum.
+The host's validator declines a campaign unless the disk could take an item of the usual size in every place, besides
+what it has reserved for other jobs. Fewer items really arrive, but they are stored several times on that same disk.
+The reservation occupies no space, so the larger of the two amounts decides, and not their sum.
 """
 
 import math
 from bisect import bisect_left
+from dataclasses import replace
 
 from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.chain.rpc.greeting import HostResources
@@ -15,8 +16,8 @@ from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.system.memory import USABLE_SHARE
 
-COPIES = 3
-"""The page, the validator and a sponsor on the host's machine each store every submission."""
+COPIES = 4
+"""The page, the validator and a sponsor on the host's machine each store every item, and the validator its features."""
 
 
 def plan_for_host(
@@ -29,6 +30,7 @@ def plan_for_host(
     """
     # The margin leaves room for the chain, and for whatever is written before the validator looks.
     ceilings = Ceilings(host.memory, USABLE_SHARE * host.disk)
+    empty = replace(empty, usual_item_bytes=min(math.ceil(item_bytes), empty.view.item_bytes))
 
     def shortage(count: int) -> str:
         capacity = plan_capacity(empty, count, request.window, ceilings)

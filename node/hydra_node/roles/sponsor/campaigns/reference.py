@@ -131,7 +131,7 @@ def _note_transcripts(note: Note, checked: Sequence[str]) -> None:
         note(f"transcripts that validators can check: {abbreviate(checked, 30)}")
     subject = "any other transcript" if checked else "a transcript"
     needed = f"an encoder and {MIN_TAKES} recordings of it in the reference set"
-    note(f"validators cannot check whether {subject} matches its recording, which takes {needed}")
+    note(f"pay does not depend on whether {subject} matches its recording, since that check takes {needed}")
     note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
 
 
