@@ -55,7 +55,7 @@ def test_the_sponsor_learns_when_transcripts_go_unchecked():
     assert reference.has_unchecked_transcripts(VIEW, sentences, has_encoder=True)
     notes = []
     reference.plan_checks(notes.append, VIEW, words, (), ScoringOptions(encoder="none"))
-    assert "cannot check whether a transcript matches" in notes[0]
+    assert "does not depend on whether a transcript matches" in notes[0]
 
 
 @pytest.mark.slow
