@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest
     from hydra_node.roles.sponsor.campaigns.review.submissions import Review as Review
     from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem as ReviewedItem
+    from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedPerson as ReviewedPerson
     from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedSubmission as ReviewedSubmission
     from hydra_node.roles.sponsor.jobs.request import JobRequest as JobRequest
     from hydra_node.roles.sponsor.jobs.request import PaymentOptions as PaymentOptions

@@ -1,24 +1,30 @@
-"""Finished campaigns in a data directory, made without a chain, and a moderation model that needs no download."""
+"""Campaigns in a data directory, made without a chain, and a moderation model that needs no download."""
 
 import io
 import json
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from hydra_node.chain.bindings.events import Committed, Invited, Revealed
 from hydra_node.datasets import audio, items
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.ipld import dag
-from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.protocol.campaigns.checks import CheckedItem, CheckedSubmission
+from hydra_node.protocol.campaigns.quality import ClipMeasures
 from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from tests.support.ipfs.datasets import entry_of
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.selection import apply_review
+from tests.support.events import FakeHistory
 from tests.support.ipfs.files import import_file
 
 HATEFUL = "grrr"
@@ -45,33 +51,73 @@ def write_recordings(folder: Path) -> Path:
     return folder
 
 
-def deliver(source: Path, *submissions: str, campaign: int = 1, sponsor: str = "0xMe", **fields: Any) -> Delivery:
-    """Deal the items of `source` to `submissions`, which mark each as accepted (.), unchecked (?) or rejected (x)."""
+def account(number: int) -> str:
+    """Return the address that makes the submission with this number, under an invitation of that address."""
+    return f"0x{number:040}"
+
+
+def deliver(
+    ledger: ReviewStore,
+    source: Path,
+    *submissions: str,
+    campaign: int = 1,
+    sponsor: str = "0xMe",
+    prompted: tuple[str, ...] = (),
+    history: Any = None,
+    is_open: bool = False,
+) -> Delivery:
+    """Deal the items of `source` to `submissions`, which mark each as accepted (.), unchecked (?) or rejected (x).
+
+    The submissions are checked and stored, and also scored unless the campaign `is_open`. Their events go to `history`.
+    """
     with open_table(source, ReadOptions(), lambda _: None) as table:
         view = RowView(infer_columns(table))
         remaining = iter(to_items(table, view.columns))
-    folder = source.parent / "node"
-    store = BlockStore(folder / "store")
-    entries, scored = [], []
+    delivery = Delivery(campaign, sponsor, str(source.parent / "node"), view.columns, prompted)
+    store = BlockStore(source.parent / "node" / "store")
+    history = history or FakeHistory()
+    checks, stored = [], []
     for number, marks in enumerate(submissions, 1):
-        own = [next(remaining) for _ in marks]
-        accepted = tuple(index for index, mark in enumerate(marks) if mark != "x")
-        payload = import_file(io.BytesIO(items.pack(own)), store.put)
-        if accepted:
-            entries.append(entry_of(payload, campaign << 32 | number, accepted))
-        verdicts = {"buckets": bytes(mark != "x" for mark in marks), "reasons": bytes(map(_MARKS.index, marks))}
-        owner = {"id": campaign << 32 | number, "contributor": "0x" + str(number) * 40}
-        scored.append({**owner, **verdicts, "fault": "", "amount": str(len(accepted))})
-    manifest = Manifest(columns=view.columns, license="", rule="", entries=tuple(entries), **fields)
-    scores = {"rule": "", "reasons": _REASONS, "submissions": scored}
-    return Delivery(campaign, sponsor, str(folder), _put(store, manifest.to_node()), _put(store, scores))
+        submission = campaign << 32 | number
+        payload = import_file(io.BytesIO(items.pack([next(remaining) for _ in marks])), store.put)
+        fields = {"job_id": campaign, "submission_id": submission, "contributor": account(number)}
+        history.emit(Invited, job_id=campaign, invitation=account(number), max_items=100, is_link=False)
+        history.emit(Committed, **fields, invitation=account(number), item_count=len(marks), commitment=bytes([number]))
+        history.emit(Revealed, **fields, cid=str(payload), item_count=len(marks))
+        clip = ClipMeasures(seconds=1.0) if delivery.has_recordings else None
+        checked = [CheckedItem("near-duplicate" * (mark == "x"), index, clip) for index, mark in enumerate(marks)]
+        checks.append(CheckedSubmission(id=submission, items=tuple(checked)))
+        stored += [submission] * (set(marks) != {"x"})
+    ledger.add_delivery(delivery)
+    intake.add_submissions(ledger, history, campaign)
+    intake.add_checks(ledger, checks)
+    intake.update_doubts(ledger, campaign)
+    ledger.write("UPDATE submissions SET is_stored = 1 WHERE submission = ?", zip(stored))
+    if not is_open:
+        score(ledger, *submissions, campaign=campaign)
+    return delivery
 
 
-def _put(store: BlockStore, node: Any) -> str:
-    block = dag.encode(node)
-    cid = Cid.of(Multicodec.DAG_CBOR, block)
-    store.put(cid, block)
-    return str(cid)
+def score(ledger: ReviewStore, *submissions: str, campaign: int = 1) -> None:
+    """Add the final scores of submissions that are marked as for `deliver`."""
+    scored = [
+        {
+            "id": campaign << 32 | number,
+            "contributor": account(number),
+            "buckets": bytes(mark != "x" for mark in marks),
+            "reasons": bytes(map(_MARKS.index, marks)),
+            "fault": "",
+            "amount": str(len(marks) - marks.count("x")),
+        }
+        for number, marks in enumerate(submissions, 1)
+    ]
+    intake.add_scores(ledger, campaign, Scores.read({"rule": "", "reasons": _REASONS, "submissions": scored}))
+
+
+def select(delivery: Delivery, ledger: ReviewStore) -> tuple[Manifest, Counter[str]]:
+    """Return the manifest of what a review keeps, and the reasons for which it leaves other items out."""
+    empty = Manifest(columns=delivery.columns, license="", rule="", entries=())
+    return apply_review(ledger, delivery.campaign, range(2**63), empty)
 
 
 def save_moderator(folder: Path) -> str:

@@ -105,10 +105,10 @@ class Campaign(Escrowed[Dataset]):
         return campaign_status(self._session, self.number)
 
     def review(self) -> Review:
-        """Fetch and check the data of a finished campaign, and return its review. `wait` applies the decisions.
+        """Fetch and check what the campaign has received so far, and return its review. `wait` applies the decisions.
 
         Raises:
-            HydraError: The wallet is not its sponsor, it has not ended or accepted nothing, or its data or the
+            HydraError: The wallet is not its sponsor, it has ended without a result, or its data or the
                 moderation model is unavailable.
         """
         return follow.review(self._session, self.number)

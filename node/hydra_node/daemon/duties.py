@@ -33,7 +33,7 @@ from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job import NoModelError, pin_model
 from hydra_node.roles.contributor.submit import reveal_due
-from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset
+from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset, keep_review_current
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
 from hydra_node.session.recovery import Cause, cause_of
@@ -261,10 +261,12 @@ class Duties:
         """Act on a running job. Serving its content takes no action, since that is pinned."""
         client = self._client
         job = lifecycle.job_state(client.history, duty.job)
-        is_training = job.kind == Kind.TRAINING and job.started_at
-        if duty.role is Involvement.SPONSOR and is_training and duty.job not in self._tracked:
+        if duty.role is Involvement.SPONSOR and job.started_at and duty.job not in self._tracked:
             self._tracked.add(duty.job)
-            self._tasks.start(self._track(duty.job))
+            if job.kind == Kind.TRAINING:
+                self._tasks.start(self._track(duty.job))
+            else:
+                self._tasks.start(keep_review_current(client, self._host, duty.job, self._config))
         if client.sender is None:
             return
         if duty.role is Involvement.CONTRIBUTOR:

@@ -101,7 +101,7 @@ def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
             verdict = {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}
             rows.get(entry.id, {}).update(verdict)
     return {
-        "can_review": bool(result and job.ended_at) and job.sponsor in view.wallets,
+        "can_review": bool(result if job.ended_at else job.started_at) and job.sponsor in view.wallets,
         "awarded_wei": str(result.total if result else 0),
         "groups": [group._asdict() for group in groups[:MAX_GROUPS]],
         "submissions": list(rows.values()),

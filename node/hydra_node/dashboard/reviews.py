@@ -15,18 +15,13 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
+from hydra_node.datasets.campaign_manifest import correctable_columns
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.campaigns.review import display
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore, Screen
-from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, unscreened
-from hydra_node.roles.sponsor.campaigns.review.submissions import (
-    PAGE_ITEMS,
-    ItemState,
-    Review,
-    ReviewedItem,
-    ReviewedSubmission,
-)
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, Screen, unscreened
+from hydra_node.roles.sponsor.campaigns.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
 
 KEY_HEADER = "X-Review-Key"
 
@@ -34,16 +29,21 @@ KEY_HEADER = "X-Review-Key"
 class _Action(StrEnum):
     DROP = auto()
     RESTORE = auto()
+    CORRECT = auto()
 
 
 class _Change(msgspec.Struct, forbid_unknown_fields=True):
     action: _Action
     submission: int
     items: list[int] | None = None
+    reason: str = ItemVerdict.OTHER
+    column: str = ""
+    value: str = ""
 
 
 class _Selection(msgspec.Struct, forbid_unknown_fields=True):
     submission: int | None = None
+    doubted: bool = False  # the items of all submissions
     state: ItemState | None = None
     start: Annotated[int, msgspec.Meta(ge=0)] = 0
 
@@ -96,12 +96,18 @@ class ReviewDesk:
 
     def _page(self, delivery: Delivery, selection: _Selection) -> dict[str, Any]:
         review = Review(delivery, self.ledger)
-        items = []
-        if selection.submission is not None:
-            items = review.items(selection.submission, state=selection.state, start=selection.start)
+        number = selection.submission
+        shows_items = number is not None or selection.doubted
+        items = review.items(number, state=selection.state, start=selection.start) if shows_items else []
+        submissions = [] if shows_items else review.submissions(start=selection.start, count=PAGE_ITEMS)
+        if number is not None:
+            submissions.append(review.submission(number))
         return {
-            "submissions": [_submission(each) for each in review.submissions()],
-            "items": [_item(each) for each in items],
+            "totals": review.totals(),
+            "submissions": [_submission(each) for each in submissions],
+            "items": [_item(delivery, each) for each in items],
+            "has_recordings": delivery.has_recordings,
+            "classes": {name: column.names for name, column in correctable_columns(delivery.columns).items()},
             "page_size": PAGE_ITEMS,
             "unmoderated": len(unscreened(delivery, self.ledger, Screen.MODERATION)),
             "limits": LIMITS if delivery.has_texts else "only texts are checked for hate speech and threats",
@@ -111,7 +117,10 @@ class ReviewDesk:
 def _apply(review: Review, change: _Change) -> None:
     match change.action:
         case _Action.DROP:
-            review.drop(change.submission, change.items)
+            review.drop(change.submission, change.items, reason=change.reason)
+        case _Action.CORRECT:
+            for item in change.items or ():
+                review.correct(change.submission, item, change.value, column=change.column)
         case _Action.RESTORE:
             review.restore(change.submission, change.items)
 
@@ -120,12 +129,14 @@ def _submission(submission: ReviewedSubmission) -> dict[str, Any]:
     return asdict(submission) | {"paid_wei": str(submission.paid_wei), "reasons": display.visible(submission.reasons)}
 
 
-def _item(item: ReviewedItem) -> dict[str, Any]:
+def _item(delivery: Delivery, item: ReviewedItem) -> dict[str, Any]:
     return {
+        "submission": item.submission,
         "index": item.index,
         "state": item.state,
-        "reason": display.visible(item.reason),
+        "remarks": display.remarks(item),
         "flags": item.flags,
         "is_sensitive": display.is_sensitive(item),
-        "cells": list(display.cells(item.row or {})),
+        "cells": display.item_cells(item),
+        "correctable": [(name, item.row[name]) for name in correctable_columns(delivery.columns) if item.row],
     }

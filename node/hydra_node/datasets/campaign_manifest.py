@@ -6,7 +6,8 @@ A given CID yields the same rows in the same order on every machine.
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Protocol
+from enum import StrEnum, auto
+from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Meta
@@ -32,11 +33,50 @@ class ContentSource(Protocol):
     def block(self, cid: Cid) -> bytes: ...
 
 
+class CheckResult(StrEnum):
+    """What people have made of a row. Listeners or the sponsor confirm it, and only the sponsor corrects it."""
+
+    UNCHECKED = auto()
+    CONFIRMED = auto()
+    CORRECTED = auto()
+
+
+class Correction(NamedTuple):
+    """The `value` that the sponsor has put in a `column`, in place of the `original` that the payload still holds."""
+
+    column: str
+    original: str
+    value: str
+
+
+class RowCheck(NamedTuple):
+    """The checks of one row.
+
+    Attributes:
+        item: The row's index in its submission's payload.
+        result: Whether people have confirmed or corrected the row.
+        votes_for: How many listeners accepted the recording.
+        votes_against: How many listeners voted to drop the recording.
+        doubt: How doubtful the validator's measures make the recording, from 0 to 1. None for any other row.
+        fault: The likeliest reason for that doubt, such as "clipping" or "none". Empty for any other row.
+        corrections: The cells that the sponsor has replaced. Readers of the dataset get the new values.
+    """
+
+    item: int
+    result: CheckResult = CheckResult.UNCHECKED
+    votes_for: int = 0
+    votes_against: int = 0
+    doubt: float | None = None
+    fault: str = ""
+    corrections: tuple[Correction, ...] = ()
+
+
 class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A submission's accepted item indices, in ascending order, and their score buckets.
 
     `flagged` counts the items with a moderation flag that the sponsor has not reviewed. `submitted` counts all items
-    of the payload, accepted or not, which bounds what a reader downloads.
+    of the payload, accepted or not, which bounds what a reader downloads. `checks` omits the rows of which nothing is
+    known; see `row_checks`. The scores of a campaign that is still open are 0.
     """
 
     payload: Cid
@@ -46,12 +86,18 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     scores: tuple[Annotated[int, Meta(ge=0, le=255)], ...]
     flagged: Annotated[int, Meta(ge=0)] = 0
     submitted: Annotated[int, Meta(ge=0, le=items.MAX_ITEMS)] = 0
+    checks: tuple[RowCheck, ...] = ()
 
     def __post_init__(self) -> None:
         # Checking each entry in Python as soon as msgspec has built it also lets other threads run between two entries.
         if list(self.accepted) != sorted(set(self.accepted)) or len(self.scores) != len(self.accepted):
             expected = "ascending items, each with a score"
             raise MalformedManifestError(f"invalid entry of submission {self.submission}", expected=expected)
+
+    def row_checks(self) -> list[RowCheck]:
+        """Return the checks of each accepted item, in the order of the dataset's rows."""
+        known = {check.item: check for check in self.checks}
+        return [known.get(index) or RowCheck(index) for index in self.accepted]
 
 
 class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -68,10 +114,12 @@ class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The accepted items of a campaign. `rule` names the scoring rule that accepted the items.
 
+    The rule is "" if the campaign was still open, so that only a validator's checks have accepted the items.
+
     `groups` holds, for each group, its number and how many items the reference had, were submitted and were accepted.
     The classes have the first numbers, and `wanted` names the groups that follow.
     Every contributor accepted the `license` and the `consent` statement, on the deployment `network`.
-    `selection` is a digest of the campaign and of what its review left out, which withdrawals do not change.
+    `selection` is a digest of the campaign and of what its review changed, which withdrawals do not change.
     In the dataset, the rows of the `reference` follow the accepted items.
     """
 
@@ -161,7 +209,7 @@ def fetch_node(client: ContentSource, cid: Cid) -> large_nodes.LargeNode:
 
 
 def load_entry(client: ContentSource, columns: Sequence[Column], entry: ManifestEntry) -> Sequence[items.Item]:
-    """Return the accepted items of one submission.
+    """Return the accepted items of one submission, with the sponsor's corrections.
 
     Raises:
         MalformedManifestError: The entry is inconsistent with its payload.
@@ -174,7 +222,24 @@ def load_entry(client: ContentSource, columns: Sequence[Column], entry: Manifest
         )
     accepted = [payload[index] for index in entry.accepted]
     items.check(columns, accepted)
-    return accepted
+    checks = entry.row_checks()
+    return [apply_corrections(columns, item, check.corrections) for item, check in zip(accepted, checks, strict=True)]
+
+
+def correctable_columns(columns: Sequence[Column]) -> dict[str, Column]:
+    """Return the columns that a sponsor can correct, by name: texts, such as transcripts, and class labels."""
+    used = [each for each in columns if each.role != "unused"]
+    return {each.name: each for each in used if each.kind == "text" or (each.kind, each.role) == ("category", "label")}
+
+
+def apply_corrections(columns: Sequence[Column], item: items.Item, corrections: Sequence[Correction]) -> items.Item:
+    """Return a well-formed item with some cells replaced. Raises InvalidDataError if a new value does not fit."""
+    changes = {each.column: each.value for each in corrections}
+    if not changes:
+        return item
+    if not changes.keys() <= correctable_columns(columns).keys():
+        raise InvalidDataError("a correction names a column that is neither a text nor a class label")
+    return items.encode(columns, items.parse(columns, item) | changes)
 
 
 def load_reference(client: ContentSource, columns: Sequence[Column], payload: Cid) -> Sequence[items.Item]:

@@ -20,6 +20,7 @@ from hydra_node.events import GatewayStarted, Listener, Notice, Topic
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.compute.routes import ComputeService
 from hydra_node.gateway.data.budget import Cost
+from hydra_node.gateway.data.listening import ListeningApi
 from hydra_node.gateway.data.relayer import Relayer
 from hydra_node.gateway.data.routes import DataApi
 from hydra_node.gateway.pay import invitations
@@ -28,9 +29,10 @@ from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.server import Admits, Gateway, is_loopback, link, load_certificate
 from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.host import Host, parse_listen
-from hydra_node.p2p.tasks import race
+from hydra_node.p2p.tasks import in_background, race
 from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.roles.participant.listing import require_job
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.trainer.agent import BannedError
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.node import WalletNode
@@ -92,6 +94,7 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
 
     The client's wallet pays the visitors' fees, bonds and gas. The event `GatewayStarted` has the page's URL.
     With `admits`, the page is private: visitors need a link with a `?pass=` for which that function returns True.
+    A private page on a hosted network is the host's own, and also lets invited people check each other's recordings.
     """
     address, port = parse_listen(options.web)
     tls = load_certificate(options.certificate, options.key)
@@ -137,7 +140,15 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
             relayer = Relayer(host, chain, budget, options.campaigns, payouts.owed)
             await stack.enter_async_context(relayer.running())
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
-            routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
+            has_listeners = admits is not None and chain.rpc.host_key is not None
+            routes: list[AbstractRouteDef] = [
+                *DataApi(relayer, has_listeners=has_listeners).routes(),
+                *compute.routes(),
+            ]
+            if has_listeners:
+                listening = ListeningApi(host, chain, ReviewStore.of(node.folder, chain))
+                await stack.enter_async_context(in_background(listening.run()))
+                routes += listening.routes()
             server = Gateway(
                 routes,
                 public_url=options.public_url,

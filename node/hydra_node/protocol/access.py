@@ -7,11 +7,13 @@ reason, so a copy, a test set or a file that the node fetched by mistake stays w
     a campaign's policy, prompts, models, reference and scores               every member
     a job's samples, and the evidence of an accusation                       its sponsor, and whoever has had a seat
     a campaign's scored submissions, and a reference that repeats some       its sponsor
+    a running campaign's submissions, from the validator that holds them     its sponsor
 
 Anybody can write another person's CID on the chain, so naming a file must not be such a reason by itself. The validator
 therefore accepts a job only once its sponsor has proved that it has every block of the inputs, and scores a submission
 only once its payer has (`BlockExchange.require_possession`). A node believes what the validator has accepted or
-written, and what its own wallet has named.
+written, and what its own wallet has named. Before the scores, only the validator knows of such a proof, from its
+`possession_tag`.
 """
 
 import asyncio
@@ -27,16 +29,20 @@ from hydra_node.chain.bindings.events import (
     Accepted,
     Accused,
     Certified,
+    Committed,
     JobOpened,
     ResultProposed,
     Revealed,
+    Revoked,
     RoundSettled,
 )
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening
+from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import MAX_SPEC_BYTES, parse_published
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT
 from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
@@ -62,7 +68,12 @@ def describe_readers(client: ChainClient) -> str:
     """Return who can get a submission on the client's network, as a sentence for contributors and sponsors."""
     if client.rpc.host_key is None:
         return "Submissions are public."
-    return "Submissions reach only the host, the sponsor, and the members who train a model on them."
+    return "Submissions reach only the host, the sponsor, invited listeners, and members who train a model on them."
+
+
+def possession_tag(job_id: int, cid: Cid, account: str) -> str:
+    """Return the name of the tag by which a validator keeps a job's file once `account` has proved to have it."""
+    return f"inputs/{job_id}/{cid}/{account}"
 
 
 def has_private_reference(client: ChainClient, policy: CampaignPolicy) -> bool:
@@ -114,6 +125,7 @@ class _Grant(NamedTuple):
     root: Cid
     audience: _Audience
     is_shallow: bool = False
+    submission: int = 0  # the ID of a submission whose withdrawal ends the grant
 
 
 class BlockAccess:
@@ -143,6 +155,8 @@ class BlockAccess:
     def _is_granted(self, account: str, cid: Cid) -> bool:
         for grant in self._grants.get(cid.digest, ()):
             job_id = grant.job.job_id
+            if grant.submission and self._history.latest(Revoked, submission_id=grant.submission):
+                continue
             # After an older backup is restored, another sponsor's job can have the same number.
             is_current = self._history.latest(JobOpened, job_id=job_id) == grant.job
             if is_current and (grant.audience is _Audience.MEMBERS or account in row_readers(self._client, job_id)):
@@ -151,18 +165,25 @@ class BlockAccess:
 
     def _read_events(self) -> None:
         """Collect the grants of new events. An event whose document is not stored yet is read again the next time."""
+        for event in self._events():
+            place = (event.block_hash, event.log_index)
+            if place in self._understood:
+                continue
+            try:
+                for grant in self._grants_of(event):
+                    self._add(grant)
+            except HydraError as error:
+                _log.debug("job %d: not serving all of its files yet: %s", event.job_id, error)
+            else:
+                self._understood.add(place)
+
+    def _events(self) -> Iterator[JobEvent]:
+        """Yield the events that can give blocks to members. A reveal does so only on its campaign's validator."""
         for kind in (JobOpened, Certified, Accused, ResultProposed, RoundSettled):
-            for event in self._history.find(kind):
-                place = (event.block_hash, event.log_index)
-                if place in self._understood:
-                    continue
-                try:
-                    for grant in self._grants_of(event):
-                        self._add(grant)
-                except HydraError as error:
-                    _log.debug("job %d: not serving all of its files yet: %s", event.job_id, error)
-                else:
-                    self._understood.add(place)
+            yield from self._history.find(kind)
+        for job_id in running_jobs(self._history):
+            if any(self._is_own(each.validator) for each in self._history.find(Accepted, job_id=job_id)):
+                yield from self._history.find(Revealed, job_id=job_id)
 
     def _add(self, grant: _Grant) -> None:
         known = self._grants.get(grant.root.digest, ())
@@ -197,6 +218,13 @@ class BlockAccess:
                 yield from self._inputs(job)
             case Certified():
                 yield _Grant(job, Cid.parse(event.certificate.segment_cid), _Audience.MEMBERS)
+            case Revealed():
+                payload = Cid.parse(event.cid)
+                commit = self._history.latest(Committed, submission_id=event.submission_id)
+                proof = possession_tag(job.job_id, payload, commit.payer if commit else "")
+                if not tags.exists(self._host.store, proof, payload):
+                    raise HydraError("the payer of a submission has not proved that it has the data")
+                yield _Grant(job, payload, _Audience.READERS, submission=event.submission_id)
             case Accused():
                 # Nobody proves possession of evidence, so that of another member could be anybody's file.
                 if self._is_own(event.accuser) or self._history.find(Accepted, validator=event.accuser):

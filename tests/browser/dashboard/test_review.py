@@ -10,8 +10,7 @@ from playwright.sync_api import Page, expect, sync_playwright
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemPosition, ReviewStore, Screen
-from hydra_node.roles.sponsor.campaigns.review.screening import unscreened
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.reviews import deliver, write_recordings, write_rows
@@ -53,12 +52,13 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     folder = tmp_path_factory.mktemp("review")
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
     ledger = ReviewStore(folder / "ledger")
-    deliveries = [deliver(each, *SUBMISSIONS, campaign=n, sponsor=sponsor) for n, each in enumerate(sources(folder), 1)]
-    for delivery in deliveries:
-        ledger.add_delivery(delivery)
-    ledger.add_findings(1, Screen.MODERATION, dict.fromkeys(unscreened(deliveries[0], ledger, Screen.MODERATION), ()))
-    ledger.add_findings(1, Screen.MODERATION, {ItemPosition(1, 1): ["hate speech"]})
-    ledger.add_findings(1, Screen.PERSONAL_DATA, {ItemPosition(1, 5): ["e-mail address"]})
+    for number, source in enumerate(sources(folder), 1):
+        deliver(ledger, source, *SUBMISSIONS, campaign=number, sponsor=sponsor)
+    ledger.write("UPDATE items SET moderation = '' WHERE campaign = ?", [(1,)])
+    flags = [("hate speech", "", 1), ("", "e-mail address", 5)]
+    ledger.write(
+        f"UPDATE items SET moderation = ?, personal_data = ? WHERE submission = {2**32 + 1} AND item = ?", flags
+    )
     watcher = MagicMock(poll=MagicMock(return_value=snapshot()))
     server = Dashboard(watcher, MagicMock(), MagicMock(), ReviewDesk(ledger, lambda: [sponsor], "key"), "secret")
     background = Background()
@@ -133,3 +133,15 @@ def test_a_recording_plays_beside_its_transcript_and_group(page: Page) -> None:
     first.locator("audio").evaluate("player => player.play()")
     expect(first.locator("audio")).to_have_js_property("currentTime", 1)
     check_looks(page, "recordings")
+
+
+def test_a_label_is_corrected_in_the_list_of_the_most_doubted(page: Page) -> None:
+    visit(page, "3")
+    page.get_by_role("link", name="Most doubted first").click()
+    first = page.locator(".items li").first
+    expect(first).to_contain_text("anomaly 26")
+    first.get_by_text("Correct").click()
+    first.get_by_role("combobox").select_option("0")
+    check_looks(page, "correction")
+    first.get_by_role("button", name="Save").click()
+    expect(first).to_contain_text("label before the correction1")

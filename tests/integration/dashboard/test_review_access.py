@@ -11,6 +11,7 @@ from hydra_node.client.client import Client
 from hydra_node.dashboard.reviews import KEY_HEADER, ReviewDesk
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.session.config import Config
 from tests.support.reviews import deliver, write_rows
 
@@ -31,7 +32,7 @@ async def test_who_can_see_submissions_and_drop_it(tmp_path: Path, case: str) ->
     sponsor = WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
     rows = write_rows(tmp_path / "rows.jsonl", [{"text": "a private text"}])
     ledger = ReviewStore(tmp_path / "ledger")
-    ledger.add_delivery(deliver(rows, ".", sponsor=sponsor))
+    review = Review(deliver(ledger, rows, ".", sponsor=sponsor), ledger)
     session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
     desk = ReviewDesk(ledger, session.wallet_names, key)
     async with Dashboard(MagicMock(), MagicMock(), MagicMock(), desk, "secret").running("127.0.0.1", 0) as port:
@@ -42,4 +43,4 @@ async def test_who_can_see_submissions_and_drop_it(tmp_path: Path, case: str) ->
             shown = await (await http.get("/jobs/1/review?submission=1", headers=headers)).text()
             async with http.post("/jobs/1/review", json={"action": "drop", "submission": 1}, headers=headers) as answer:
                 assert answer.status == status
-    assert ("a private text" in shown) == bool(ledger.decisions(1)) == (status == 200)
+    assert ("a private text" in shown) == review.submission(1).is_dropped == (status == 200)

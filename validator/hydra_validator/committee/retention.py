@@ -23,6 +23,7 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.access import possession_tag
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job import NoModelError, pin_model, pin_result
 from hydra_node.system import filesystem
@@ -56,7 +57,7 @@ async def keep_from(host: Host, job_id: int, cid: Cid, account: str) -> None:
     """
     # The pin records the proof, so its giver may be offline when this validator restarts.
     # It names the account, or one member's proof would serve another, who could resubmit data that was withdrawn.
-    tag = f"{input_tag(job_id)}/{cid}/{account}"
+    tag = possession_tag(job_id, cid, account)
     if not await asyncio.to_thread(tags.exists, host.store, tag, cid):
         await host.exchange.require_possession(account, cid)
     await asyncio.to_thread(keep_as, host, tag, cid)

@@ -1,4 +1,4 @@
-// Single-page app: the URL fragment selects a page. Except in a review, its data is fetched every second.
+// Single-page app: the URL fragment selects a page. Its data is fetched every second, except in a review.
 
 import { at } from "./dom.js";
 import { setCurrency, tick } from "./format.js";

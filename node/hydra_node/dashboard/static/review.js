@@ -1,10 +1,13 @@
 // The sponsor's review of a campaign: its submissions at #review/N, and the items of one at #review/N?submission=S.
+// #review/N?doubted=true lists the items of all submissions, the most doubted first.
 
 import { facts, h, nothing, show, table, tile } from "./dom.js";
 import { account, count } from "./format.js";
 
 const KEY_NAME = "review-key";
 const LONG_TEXT_CHARACTERS = 300;
+const POLL_MS = 3000;
+const REASONS = { wrong_words: "Wrong words", cut_off: "Cut off", hard_to_hear: "Hard to hear", other: "Other fault" };
 const STATES = { kept: "Kept", flagged: "Flagged", withheld: "Withheld", dropped: "Dropped", rejected: "Rejected" };
 
 /** Move the key of the link for sponsors from the address bar into this origin's storage. */
@@ -32,7 +35,7 @@ function contents(item) {
   if (item.cells.length === 0) return nothing("Its content is not available.");
   const cells = h("div", { class: "cells" }, item.cells.map(cell));
   if (!item.is_sensitive) return cells;
-  return h("details", { id: `content-${item.index}` }, h("summary", {}, "Show the content"), cells);
+  return h("details", { id: `content-${item.submission}-${item.index}` }, h("summary", {}, "Show the content"), cells);
 }
 
 /** Return the class that sets the width of these items' cards. */
@@ -48,6 +51,7 @@ export class ReviewPage {
   #query;
   #signal;
   #updates = Promise.resolve();
+  #drawn;
 
   constructor(campaign, query, signal) {
     this.#campaign = campaign;
@@ -60,6 +64,10 @@ export class ReviewPage {
     show("review-error");
     show("review-body");
     this.#queue();
+    // Only the list of submissions renews itself. Among items, that would interrupt a recording or a correction.
+    if (this.#query.has("submission") || this.#query.has("doubted")) return;
+    const timer = setInterval(() => this.#queue(), POLL_MS);
+    this.#signal.addEventListener("abort", () => clearInterval(timer));
   }
 
   /** Updates run in turn, so that the answer to an earlier click never replaces that to a later one. */
@@ -73,16 +81,21 @@ export class ReviewPage {
       if (change) await this.#request({ method: "POST", body: JSON.stringify(change) });
       const page = await this.#request({ signal: this.#signal });
       show("review-error");
-      show(
-        "review-body",
-        this.#warning(page),
-        this.#query.has("submission") ? this.#submission(page) : this.#submissions(page),
-      );
+      const key = JSON.stringify(page);
+      if (key !== this.#drawn) show("review-body", this.#warning(page), this.#view(page));
+      this.#drawn = key;
     } catch (error) {
       if (error.name === "AbortError") return;
       show("review-error", h("p", { class: "panel bad" }, error.message));
-      scrollTo(0, 0);
+      if (change) scrollTo(0, 0);
     }
+  }
+
+  #view(page) {
+    if (this.#query.has("submission")) return this.#submission(page);
+    if (!this.#query.has("doubted")) return this.#submissions(page);
+    const title = h("h2", {}, this.#link("All submissions", {}), " › Most doubted first");
+    return [title, this.#items(page, page.totals, { doubted: true })];
   }
 
   async #request(options) {
@@ -107,8 +120,8 @@ export class ReviewPage {
     return h("p", { class: "panel bad" }, text, command);
   }
 
-  #submissions({ submissions, limits, page_size: pageSize }) {
-    const total = (state) => count(sum(submissions.map((submission) => submission[state])));
+  #submissions({ totals, submissions, limits, page_size: pageSize }) {
+    const total = (state) => count(totals[state]);
     const items = (state) => (submission) =>
       submission[state] ? this.#link(count(submission[state]), { submission: submission.number, state }) : "–";
     const columns = [
@@ -125,16 +138,13 @@ export class ReviewPage {
         tile(STATES.kept, total("kept"), "besides your reference"),
         tile(STATES.flagged, total("flagged"), "kept unless you drop them"),
         tile(STATES.withheld, total("withheld"), "for personal data"),
-        tile(STATES.dropped, total("dropped"), "by you"),
+        tile(STATES.dropped, total("dropped"), "by you or by listeners"),
         tile(STATES.rejected, total("rejected"), "by the validators, and unpaid"),
       ),
-      h(
-        "div",
-        { class: "panel" },
-        table("Submissions", columns, submissions.slice(this.#start, this.#start + pageSize)),
-      ),
-      this.#pager(submissions.length, pageSize),
-      nothing("Nobody has checked that the labels and answers of invited people are right."),
+      h("p", { class: "row" }, this.#link("Most doubted first", { doubted: true }, { class: "button" })),
+      h("div", { class: "panel" }, table("Submissions", columns, submissions)),
+      this.#pager(totals.submissions, pageSize),
+      nothing("Validators do not check that the labels and answers of invited people are right."),
       nothing("Unchecked items were accepted although validators could not judge their class or language."),
       nothing(`Look at the data yourself: ${limits}.`),
     ];
@@ -161,11 +171,9 @@ export class ReviewPage {
     );
   }
 
-  #submission({ submissions, items, page_size: pageSize }) {
-    const submission = submissions.find((each) => each.number === Number(this.#query.get("submission")));
-    const state = this.#query.get("state");
+  #submission(page) {
+    const [submission] = page.submissions;
     const title = h("h2", {}, this.#link("All submissions", {}), ` › Submission ${submission.number}`);
-    const cards = items.map((item) => this.#item(submission, item));
     return [
       h(
         "div",
@@ -174,47 +182,68 @@ export class ReviewPage {
         facts(["from", h("code", {}, submission.contributor)]),
         this.#notes(submission),
       ),
-      this.#filters(submission, state),
-      cards.length > 0 ? h("ul", { class: `items ${layout(items)}` }, cards) : nothing("No items here."),
-      this.#pager(state ? submission[state] : sizeOf(submission), pageSize),
+      this.#items(page, submission, { submission: submission.number }),
     ];
   }
 
-  #filters(submission, chosen) {
+  /** Return a page of items. `counts` has the size of each state among the items that the query `scope` selects. */
+  #items(page, counts, scope) {
+    const chosen = this.#query.get("state");
     const link = (title, size, filter) => {
       const isChosen = (filter.state ?? null) === chosen;
-      const attributes = { "aria-current": isChosen && "page" };
-      return this.#link(`${title} (${count(size)})`, { submission: submission.number, ...filter }, attributes);
+      return this.#link(`${title} (${count(size)})`, { ...scope, ...filter }, { "aria-current": isChosen && "page" });
     };
-    const byState = Object.entries(STATES).map(([state, title]) => link(title, submission[state], { state }));
-    return h("nav", { "aria-label": "Items by state" }, link("All", sizeOf(submission), {}), byState);
+    const byState = Object.entries(STATES).map(([state, title]) => link(title, counts[state], { state }));
+    const cards = page.items.map((item) => this.#item(page, item, counts.is_dropped));
+    return [
+      h("nav", { "aria-label": "Items by state" }, link("All", sizeOf(counts), {}), byState),
+      cards.length > 0 ? h("ul", { class: `items ${layout(page.items)}` }, cards) : nothing("No items here."),
+      this.#pager(chosen ? counts[chosen] : sizeOf(counts), page.page_size),
+    ];
   }
 
-  #item(submission, item) {
-    const isKept = item.state === "kept";
-    const isFlagged = item.state === "flagged";
-    const [text, action] = isKept || isFlagged ? ["Drop", "drop"] : ["Restore", "restore"];
-    const canChange = item.state !== "rejected" && !submission.is_dropped;
+  #item(page, item, isSubmissionDropped) {
+    const { submission, index, state } = item;
+    const canChange = state !== "rejected" && !isSubmissionDropped;
     const labels = h(
       "div",
       { class: "row" },
-      h("span", { class: "quiet" }, `Item ${item.index}`, !isKept && ` · ${item.state}`),
+      this.#query.has("doubted") && this.#link(`No. ${submission}`, { submission }),
+      h("span", { class: "quiet" }, `Item ${index}`, state !== "kept" && ` · ${state}`),
       item.flags.map((flag) => tag(flag, "bad")),
-      item.reason !== "" && tag(item.reason),
+      item.remarks.map((remark) => tag(remark)),
     );
-    const change = { action, submission: submission.number, items: [item.index] };
+    const change = { submission, items: [index] };
+    const button = (name, text, more) => this.#button(`${name}-${submission}-${index}`, text, { ...change, ...more });
+    const isInDataset = state === "kept" || state === "flagged";
+    // A speaker is told why a recording was dropped.
+    const reasons = Object.entries(page.has_recordings ? REASONS : { other: "Drop" });
     const buttons = h(
       "div",
       { class: "row decision" },
-      isFlagged && this.#button(`keep-${item.index}`, "Keep", { ...change, action: "restore" }),
-      this.#button(`item-${item.index}`, text, change),
+      state !== "kept" &&
+        button(isInDataset ? "keep" : "other", isInDataset ? "Keep" : "Restore", { action: "restore" }),
+      isInDataset && page.has_recordings && h("span", { class: "quiet" }, "Drop:"),
+      isInDataset && reasons.map(([reason, text]) => button(reason, text, { action: "drop", reason })),
     );
+    const forms = item.correctable.map(([column, value]) => this.#correction({ ...change, column, value }, page));
     return h(
       "li",
-      { class: "panel", "data-state": item.state },
+      { class: "panel", "data-state": state },
       h("div", { class: "row spread" }, labels, canChange && buttons),
       contents(item),
+      canChange && forms.length > 0 && h("details", {}, h("summary", {}, "Correct"), forms),
     );
+  }
+
+  /** Return a form that replaces the `value` of a `column`: a menu for a class label, and otherwise a text area. */
+  #correction(change, { classes }) {
+    const choices = classes[change.column].map((name) => h("option", { value: name }, name));
+    const control = choices.length > 0 ? h("select", {}, choices) : h("textarea", { dir: "auto" });
+    control.value = change.value;
+    const click = () => this.#queue({ ...change, action: "correct", value: control.value });
+    const save = h("button", { type: "button", class: "plain", click }, "Save");
+    return h("div", { class: "correction" }, h("label", {}, change.column, control), save);
   }
 
   get #start() {

@@ -76,10 +76,14 @@ class WithdrawalQuery(msgspec.Struct):
 
 
 class DataApi:
-    """The routes under /data/. The `relayer` submits what visitors upload."""
+    """The routes under /data/. The `relayer` submits what visitors upload.
 
-    def __init__(self, relayer: Relayer) -> None:
+    If the gateway `has_listeners`, the page is told to use the route of a `ListeningApi` too.
+    """
+
+    def __init__(self, relayer: Relayer, *, has_listeners: bool = False) -> None:
         self._relayer = relayer
+        self._has_listeners = has_listeners
         self._drafts = TTLCache[str, UnsignedUpload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()  # of the subnets with requests in progress
         self._buffered: Counter[str] = Counter()
@@ -105,6 +109,7 @@ class DataApi:
             "chain_id": client.deployment.chain_id,
             "registry": client.submissions.address,
             "currency": msgspec.to_builtins(client.currency),
+            "has_listeners": self._has_listeners,
         }
         campaigns = [self._describe(*each) for each in self._relayer.open_campaigns().items()]
         return web.json_response({"chain": chain, "campaigns": campaigns})

@@ -3,7 +3,6 @@
 import asyncio
 import subprocess
 import sys
-from dataclasses import replace
 from pathlib import Path
 from unittest.mock import MagicMock
 
@@ -20,9 +19,10 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submiss
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review, describe_doubts
+from hydra_node.roles.sponsor.campaigns.review.selection import describe_doubts
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.hub import require_model
-from tests.support.reviews import HATEFUL, deliver, save_moderator, write_recordings, write_rows
+from tests.support.reviews import HATEFUL, deliver, save_moderator, select, write_recordings, write_rows
 
 TEXTS = ["a calm \x1b[2J day", f"they are {HATEFUL}", "write to ada@gmail.com", "a copy", "a fine day", "a long day"]
 
@@ -37,8 +37,8 @@ def ledger(tmp_path: Path) -> ReviewStore:
     return ReviewStore(tmp_path / "reviews" / "ledger")
 
 
-def texts(folder: Path) -> Delivery:
-    return deliver(write_rows(folder / "rows.jsonl", [{"text": each} for each in TEXTS]), "?..x", "..")
+def texts(folder: Path, ledger: ReviewStore) -> Delivery:
+    return deliver(ledger, write_rows(folder / "rows.jsonl", [{"text": each} for each in TEXTS]), "?..x", "..")
 
 
 async def screen(delivery: Delivery, ledger: ReviewStore, model: str) -> str:
@@ -52,17 +52,17 @@ def flagged(delivery: Delivery, ledger: ReviewStore) -> list[int]:
 
 
 def kept(delivery: Delivery, ledger: ReviewStore) -> dict[int, tuple[int, ...]]:
-    manifest, _ = apply_review(delivery, ledger)
+    manifest, _ = select(delivery, ledger)
     return {submission_number(entry.submission): entry.accepted for entry in manifest.entries}
 
 
 async def test_a_flag_removes_nothing_but_personal_data_is_withheld(
     tmp_path: Path, ledger: ReviewStore, model: str
 ) -> None:
-    delivery = texts(tmp_path)
+    delivery = texts(tmp_path, ledger)
     assert "English only" in await screen(delivery, ledger, model)
-    assert apply_review(delivery, ledger)[1] == {"withheld as e-mail address": 1}
-    unreviewed, _ = apply_review(delivery, ledger)
+    assert select(delivery, ledger)[1] == {"withheld as e-mail address": 1}
+    unreviewed, _ = select(delivery, ledger)
     assert [entry.flagged for entry in unreviewed.entries] == [1, 0]
     review = Review(delivery, ledger)
     review.drop(1)
@@ -72,13 +72,14 @@ async def test_a_flag_removes_nothing_but_personal_data_is_withheld(
     review.restore(1)
     assert kept(delivery, ledger) == {1: (0, 1), 2: (0, 1)}
     review.restore(1, [1])
-    reviewed, _ = apply_review(delivery, ledger)
+    reviewed, _ = select(delivery, ledger)
     assert (reviewed.entries[0].flagged, reviewed.selection) == (0, unreviewed.selection)
     review.drop(2, np.array([0]))
     review.drop(2, [])
-    assert apply_review(delivery, ledger)[0].selection != reviewed.selection
+    assert select(delivery, ledger)[0].selection != reviewed.selection
     assert kept(delivery, ledger) == {1: (0, 1), 2: (1,)}
-    assert kept(replace(delivery, campaign=2), ledger) == {1: (0, 1, 2), 2: (0, 1)}
+    other = deliver(ledger, tmp_path / "rows.jsonl", "?..x", "..", campaign=2)
+    assert kept(other, ledger) == {1: (0, 1, 2), 2: (0, 1)}
     submission = review.submissions()[0]
     assert (submission.kept, submission.withheld, submission.rejected, submission.unchecked) == (2, 1, 1, 1)
     assert submission.reasons == "1 near duplicate"
@@ -86,8 +87,7 @@ async def test_a_flag_removes_nothing_but_personal_data_is_withheld(
 
 @pytest.mark.slow
 def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: ReviewStore) -> None:
-    delivery = texts(tmp_path)
-    ledger.add_delivery(delivery)
+    delivery = texts(tmp_path, ledger)
     script = """
 import pathlib, psutil, sys
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, ReviewStore
@@ -101,23 +101,23 @@ psutil.Process().kill()
 
 def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: ReviewStore) -> None:
     with pytest.raises(HydraError, match="no accepted item 3"):
-        Review(texts(tmp_path), ledger).restore(1, [3])
+        Review(texts(tmp_path, ledger), ledger).restore(1, [3])
 
 
-def test_a_malformed_item_has_no_content(tmp_path: Path) -> None:
-    assert texts(tmp_path).decode(b"short") is None
+def test_a_malformed_item_has_no_content(tmp_path: Path, ledger: ReviewStore) -> None:
+    assert texts(tmp_path, ledger).decode(b"short") is None
 
 
 def test_a_date_is_shown_as_a_date(tmp_path: Path, ledger: ReviewStore) -> None:
     rows = [{"sold": f"2024-03-{day}", "label": day % 2} for day in range(10, 30)]
-    (item,) = Review(deliver(write_rows(tmp_path / "rows.jsonl", rows), "."), ledger).items(1)
+    (item,) = Review(deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "."), ledger).items(1)
     assert display.Cell("sold", "2024-03-10 00:00:00") in display.cells(item.row or {})
 
 
 async def test_moderation_is_never_skipped_silently_and_runs_once(
     tmp_path: Path, ledger: ReviewStore, model: str
 ) -> None:
-    delivery, no_model_here = texts(tmp_path), str(tmp_path / "node")
+    delivery, no_model_here = texts(tmp_path, ledger), str(tmp_path / "node")
     with pytest.raises(HydraError, match="config set moderation none"):
         await screen(delivery, ledger, no_model_here)
     assert "WARNING: 5 items not checked" in await screen(delivery, ledger, NO_MODEL)
@@ -131,7 +131,7 @@ async def test_a_command_and_its_node_load_one_model(
     tmp_path: Path, ledger: ReviewStore, model: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Moderator, "load", load := MagicMock(wraps=Moderator.load))
-    delivery = texts(tmp_path)
+    delivery = texts(tmp_path, ledger)
     told = await asyncio.gather(screen(delivery, ledger, model), screen(delivery, ledger, model))
     assert load.call_count == 1 and "WARNING" not in "".join(told)
 
@@ -139,21 +139,21 @@ async def test_a_command_and_its_node_load_one_model(
 async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
     turns = [("hi", "hello"), (HATEFUL, "hello"), ("hi", HATEFUL)]
     rows = [{"messages": [{"role": "user", "content": a}, {"role": "assistant", "content": b}]} for a, b in turns]
-    delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "...")
+    delivery = deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "...")
     await screen(delivery, ledger, model)
     assert flagged(delivery, ledger) == [1, 2]
 
 
 async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Path, ledger: ReviewStore) -> None:
     rows = [{"size": n / 3, "town": town, "label": n % 2} for n, town in enumerate(["Lima", "ada@gmail.com"] * 20)]
-    delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "..")
+    delivery = deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "..")
     await screen(delivery, ledger, str(tmp_path))
     assert kept(delivery, ledger) == {1: (0,)}
 
 
 async def test_the_sponsors_own_prompts_are_not_screened(tmp_path: Path, ledger: ReviewStore) -> None:
     rows = [{"text": text, "label": number % 2} for number, text in enumerate(TEXTS)]
-    delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "...", prompted=("text",))
+    delivery = deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "...", prompted=("text",))
     await screen(delivery, ledger, str(tmp_path))
     assert kept(delivery, ledger) == {1: (0, 1, 2)}
 
@@ -189,7 +189,7 @@ async def test_the_command_hides_flagged_texts_and_restores_them(
     def run(options: str) -> str:
         return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).stdout
 
-    delivery = texts(tmp_path)
+    delivery = texts(tmp_path, ledger)
     await screen(delivery, ledger, model)
     monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
     campaign().review.return_value = Review(delivery, ledger)
@@ -212,15 +212,15 @@ def test_the_command_shows_the_columns_of_a_recording(
     def run(options: str) -> str:
         return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).output
 
-    delivery = deliver(write_recordings(tmp_path / "clips"), ".", ".")
+    delivery = deliver(ledger, write_recordings(tmp_path / "clips"), ".", ".")
     monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
     campaign().review.return_value = Review(delivery, ledger)
     assert "dialect: coast" in run("--submission 1")
 
 
 def test_the_sponsor_is_reminded_of_doubtful_data_until_it_decides(tmp_path: Path, ledger: ReviewStore) -> None:
-    delivery = texts(tmp_path)
-    assert "1 item that validators could not check" in describe_doubts(delivery, ledger)
+    delivery = texts(tmp_path, ledger)
+    assert "1 item that validators could not check" in describe_doubts(ledger, 1)
     Review(delivery, ledger).restore(1)
     Review(delivery, ledger).restore(2)
-    assert not describe_doubts(delivery, ledger)
+    assert not describe_doubts(ledger, 1)

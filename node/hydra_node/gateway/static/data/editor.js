@@ -125,9 +125,9 @@ export class Editor {
 
   #bulkControls(column) {
     const names = classColumn(this.#campaign)?.names;
-    const menu = names
-      ? h("label", {}, t("Label of what you add next"), h("select", { id: "label" }, options(names)))
-      : "";
+    // Nothing is chosen at first, because people tend to accept a default.
+    const choices = names && h("select", { id: "label" }, h("option", { value: "" }), options(names, -1));
+    const menu = choices ? h("label", {}, t("Label of what you add next"), choices) : "";
     if (column.kind === "image") {
       const convert = (file) => decodePhoto(file, column.shape);
       return [menu, photoPickers(async (files) => (await this.#addMany(column, files, convert)).message, true)];
@@ -146,6 +146,7 @@ export class Editor {
   /** Add what `convert` makes of each source. Return the sources that were refused, and a message that says why. */
   async #addMany(column, sources, convert) {
     const label = classColumn(this.#campaign);
+    if (label && field("label").value === "") throw new Error(t("Choose a label first."));
     const shared = label ? [[label.name, label.names[field("label").value]]] : [];
     const refused = [];
     const errors = new Set();

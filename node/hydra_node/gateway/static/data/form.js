@@ -27,6 +27,11 @@ export class Form {
   #campaigns = [];
   #invitedTo;
 
+  /** The number of the chosen campaign, or else of the one that was chosen on an earlier visit, or else 0. */
+  get chosenNumber() {
+    return this.campaign?.number ?? Number(localStorage.getItem(CHOSEN));
+  }
+
   /** Take an invitation from the address bar, if there is one, and choose its campaign once that is offered. */
   followLink() {
     this.#invitedTo = rememberLink() ?? this.#invitedTo;
@@ -75,9 +80,8 @@ export class Form {
     const numbers = this.#campaigns.map((each) => each.number);
     if (numbers.join() === menu.dataset.numbers) return;
     menu.dataset.numbers = numbers.join();
-    const chosen = this.campaign?.number ?? Number(localStorage.getItem(CHOSEN));
     const titles = this.#campaigns.map((each) => each.title);
-    menu.replaceChildren(...options(titles, numbers.indexOf(chosen)));
+    menu.replaceChildren(...options(titles, numbers.indexOf(this.chosenNumber)));
   }
 
   /** Show the campaign that the menu selects, with its draft. */

@@ -4,6 +4,7 @@ import { at, reporting } from "../dom.js";
 import { getJson } from "../request.js";
 import { pollDelay } from "../traffic.js";
 import { Form } from "./form.js";
+import { Listening } from "./listening.js";
 import { showSubmissions } from "./submissions.js";
 import { submit } from "./submit.js";
 
@@ -20,6 +21,7 @@ export function mount() {
   addEventListener("hashchange", () => form.followLink()); // a link that opens in this tab does not reload it
   form.followLink();
   poll(form);
+  new Listening(form).mount();
 }
 
 /** @param {Form} form */

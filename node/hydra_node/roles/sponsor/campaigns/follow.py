@@ -1,42 +1,58 @@
-"""Follow an open campaign to its end, build a dataset from what it accepted, and collect its refund."""
+"""Follow a campaign: keep its review up to date, build a dataset from what it has accepted, and collect its refund."""
 
 import asyncio
+import logging
+from functools import partial
+from typing import NamedTuple
 
-from hydra_node.chain.bindings.events import JobEnded, Revealed
+from hydra_node.chain.bindings.events import JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.datasets import campaign_manifest
-from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_entry, load_reference
+from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_reference
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.access import require_reader
-from hydra_node.protocol.campaigns.documents import download_scores
+from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job import pin_result
 from hydra_node.protocol.settlements import fetching_result
-from hydra_node.roles.participant.datasets import manifest_entry
-from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
+from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review, describe_doubts
+from hydra_node.roles.sponsor.campaigns.review.selection import apply_review, describe_doubts
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
+_log = logging.getLogger(__name__)
+
 
 class CampaignFailedError(HydraError):
-    """A campaign ended without an accepted dataset."""
+    """A campaign has no accepted items to make a dataset of."""
+
+
+class _Received(NamedTuple):
+    """A campaign's review after an update, with the IDs of the `screened` submissions and any final `scores`."""
+
+    policy: CampaignPolicy
+    delivery: Delivery
+    ledger: ReviewStore
+    screened: set[int]
+    scores: Scores | None
 
 
 async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
@@ -62,37 +78,60 @@ async def follow(session: Session, host: Host, report: Listener, number: int, *,
         return dataset
 
 
+async def snapshot(session: Session, report: Listener, number: int) -> Cid:
+    """Start a peer, and store the dataset of what a validator has accepted so far. It is like `build_dataset`."""
+    client = session.signer
+    async with WalletNode(session).guest(client) as host:
+        return await _build(client, host, number, session.config, report)
+
+
+async def keep_review_current(client: ChainClient, host: Host, campaign: int, config: Config) -> None:
+    """Add new submissions, checks and votes to a sponsor's review, until the campaign has ended."""
+    update = partial(_receive, client, host, campaign, config, partial(_log.debug, "job %d: %s", campaign))
+    await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(client.history, campaign).ended_at)
+
+
 def review(session: Session, number: int) -> Review:
-    """Fetch and check the data of an ended campaign for its sponsor. See `Campaign.review`."""
+    """Fetch and check what a campaign has received, for its sponsor. See `Campaign.review`."""
     client = session.signer
     job = client.escrow.job(number)
     if job.sponsor != client.address:
         raise HydraError(f"only its sponsor can review campaign {number}", expected=f"the wallet of {job.sponsor}")
-    if not job.ended_at:
-        command = client.command(f"job wait {number}")
-        raise HydraError(f"campaign {number} has not ended yet", remedy=f"wait for it: {command}")
+    client.history.refresh()
 
     async def fetch(report: Listener) -> Review:
         async with WalletNode(session).guest(client) as host:
-            delivery, ledger = await _receive(client, host, number, session.config, report)
-        return Review(delivery, ledger)
+            received = await _receive(client, host, number, session.config, report)
+        return Review(received.delivery, received.ledger)
 
     return session.run(fetch)
 
 
 async def build_dataset(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
-    """Store the reference and those items of `campaign` that its review keeps as a dataset, and return the CID.
+    """Wait for a campaign's end, store the reference and the items that its review keeps, and return the dataset's CID.
 
-    Raises the errors of `_receive`, and CampaignFailedError if the review keeps nothing.
+    Raises the errors of `_receive`, and CampaignFailedError if nothing is accepted, or the review keeps nothing.
     """
-    delivery, ledger = await _receive(client, host, campaign, config, report)
-    manifest, left_out = await asyncio.to_thread(apply_review, delivery, ledger)
+    await lifecycle.wait_for(client, campaign, lambda job: job.ended_at, "its end")
+    return await _build(client, host, campaign, config, report)
+
+
+async def _build(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
+    await asyncio.to_thread(client.history.refresh)
+    policy, delivery, ledger, screened, scores = await _receive(client, host, campaign, config, report)
+    # Withdrawn submissions are removed last, so that the manifest's `selection` does not depend on them.
+    submissions = screened | {event.submission_id for event in client.history.find(Revoked, job_id=campaign)}
+    empty = await asyncio.to_thread(_empty_manifest, client, host, policy, scores)
+    manifest, left_out = await asyncio.to_thread(apply_review, ledger, campaign, submissions, empty)
+    if not manifest.entries and not left_out:
+        raise _failure(client, campaign, "nothing was accepted")
     reasons = ", ".join(f"{count:,} {reason}" for reason, count in left_out.most_common())
     remedy = f"to see or restore them, run: {client.command(f'campaign review {campaign}')}"
     if client.sender is not None and client.address != delivery.sponsor:
         remedy = "only the campaign's sponsor can restore them"
     if not manifest.entries:
         raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
+    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report)
     if left_out:
         text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
         report(Notice(text, job=campaign))
@@ -100,61 +139,81 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
         command = client.command(f"campaign review {campaign}")
         text = f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; to decide, run: {command}"
         report(Notice(text, job=campaign))
-    doubts = await asyncio.to_thread(describe_doubts, delivery, ledger)
+    doubts = await asyncio.to_thread(describe_doubts, ledger, campaign)
     if doubts and client.sender is not None and client.address == delivery.sponsor:
         report(Note(f"{doubts}; to decide, run: {client.command(f'campaign review {campaign}')}"))
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     await asyncio.to_thread(host.store.mark_public, cid)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference"
+    if scores is None:
+        text += (
+            f"; campaign {campaign} is still open, so these are only the items that are checked and accepted so far, "
+            f"and neither dropped nor withdrawn; to wait for all, first run: {client.command(f'job wait {campaign}')}"
+        )
     report(Notice(text, Topic.DATASET_BUILT, job=campaign, details={"cid": str(cid), "items": len(manifest)}))
     return cid
 
 
-async def _receive(
-    client: ChainClient, host: Host, campaign: int, config: Config, report: Listener
-) -> tuple[Delivery, ReviewStore]:
-    """Wait until `campaign` is scored, store all that it accepted, and run the advisory checks on that.
+async def _receive(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> _Received:
+    """Store all that `campaign` has accepted so far, with its checks and votes, and run the advisory checks on that.
+
+    It goes by the client's last poll of the chain.
 
     Raises:
-        CampaignFailedError: The campaign ended without a result, or nothing was accepted.
-        ResultUnavailableError: No peer provided the result or a submission. Calling again resumes the download.
+        CampaignFailedError: The campaign ended without a result.
+        ResultUnavailableError: The campaign has ended, and no peer provided the result or a submission. Calling again
+            resumes the download.
         HydraError: The moderation model is unavailable. The data is stored nonetheless.
     """
-    await lifecycle.wait_for(client, campaign, lambda job: job.ended_at, "its end")
-    result = final_result(client.history, campaign)
-    if result is None:
+    await require_reader(host, client, campaign)
+    has_ended = lifecycle.job_state(client.history, campaign).ended_at
+    result = final_result(client.history, campaign) if has_ended else None
+    if has_ended and result is None:
         raise _failure(client, campaign, lifecycle.end_reason(client.history, campaign))
-    with fetching_result(client.history, campaign, f"the data of campaign {campaign}"):
-        accepted = await _store_accepted(client, host, campaign, result, report)
-    sponsor = lifecycle.job_state(client.history, campaign).sponsor
-    delivery = Delivery(campaign, sponsor, str(host.directory), str(accepted), result.evidence_cid)
+    what = f"the data of campaign {campaign}"
+    with fetching_result(client.history, campaign, what):
+        policy = await asyncio.to_thread(
+            download_policy, host.ipfs, *policy_source(client.history, campaign), timeout=None
+        )
+    delivery = intake.delivery_of(client, host, campaign, policy)
     ledger = await asyncio.to_thread(ReviewStore.of, config.home, client)
-    await asyncio.to_thread(ledger.add_delivery, delivery)
+    await intake.receive_checks(client, host, delivery, ledger)
+
+    member = host.node.admission.own_entry if host.node.admission else None
+    has_listeners = member is not None and member.account == delivery.sponsor and delivery.has_recordings
+    if has_listeners and not await exchange_votes(host, ledger, campaign):
+        text = "WARNING: the host's page does not answer, so the latest votes of listeners may be missing"
+        report(Notice(text, job=campaign))
+
+    scores = None
+    with fetching_result(client.history, campaign, what):
+        if result:
+            scores = await asyncio.to_thread(_store_result, host, campaign, result)
+            await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)
+        await intake.store_payloads(host, delivery, ledger, report, is_final=result is not None)
+    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
+    stored = {row["submission"] for row in await asyncio.to_thread(ledger.read, query, campaign)}
+    # A host that has restored a backup no longer knows the later submissions, which could then not be withdrawn.
+    stored &= {event.submission_id for event in client.history.find(Revealed, job_id=campaign)}
     await Screening(delivery, ledger, config.moderation, report).run()
-    return delivery, ledger
+    return _Received(policy, delivery, ledger, stored, scores)
 
 
-async def _store_accepted(client: ChainClient, host: Host, campaign: int, result: Result, report: Listener) -> Cid:
-    """Pin the manifest of all accepted items, so that they can be restored after validators have deleted them."""
+def _store_result(host: Host, campaign: int, result: Result) -> Scores:
+    """Fetch, verify and pin a campaign's final scores. Blocking."""
     evidence = Cid.parse(result.evidence_cid)
-    document = await asyncio.to_thread(host.ipfs.get_node, evidence)
-    await asyncio.to_thread(RewardTree.from_document, campaign, document, result.root)
-    scores = await asyncio.to_thread(download_scores, host.ipfs, result.evidence_cid, timeout=None)
-    await asyncio.to_thread(pin_result, host.ipfs, evidence, "")
-    policy = await fetch_policy(client, host, campaign)
-    manifest = await asyncio.to_thread(_manifest, client, host, campaign, policy, scores)
-    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report)
-    # Loading fetches every payload, so this node can provide the entire dataset.
-    for entry in manifest.entries:
-        await asyncio.to_thread(load_entry, host.ipfs, manifest.columns, entry)
-    return await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
+    document = host.ipfs.get_node(evidence)
+    RewardTree.from_document(campaign, document, result.root)
+    scores = download_scores(host.ipfs, result.evidence_cid, timeout=None)
+    pin_result(host.ipfs, evidence, "")
+    return scores
 
 
 def _without_withdrawn(
     client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener
 ) -> Manifest:
-    """Omit withdrawn submissions before anything is fetched, since their data may be gone."""
+    """Omit withdrawn submissions, also from the reference. Their data may be gone."""
     remaining = manifest_without(host.ipfs, manifest, find_withdrawn(client, manifest.lineage, report))
     if not remaining.entries:
         raise _failure(client, campaign, "all accepted submissions were withdrawn")
@@ -162,20 +221,18 @@ def _without_withdrawn(
 
 
 def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedError:
-    refunded = client.currency.format(client.history.find(JobEnded, job_id=campaign)[0].refund)
+    ended = client.history.latest(JobEnded, job_id=campaign)
+    if ended is None:
+        remedy = f"retry when items have come, or wait for its end: {client.command(f'job wait {campaign}')}"
+        return CampaignFailedError(f"campaign {campaign} has no dataset yet: {reason} so far", remedy=remedy)
+    refunded = client.currency.format(ended.refund)
     return CampaignFailedError(
         f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded",
         remedy=f"unless your node has collected the refund, run: {client.command('claim')}",
     )
 
 
-def _manifest(client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy, scores: Scores) -> Manifest:
-    revealed = {event.submission_id: event for event in client.history.find(Revealed, job_id=campaign)}
-    entries = tuple(
-        manifest_entry(submission, revealed[submission.id]) for submission in scores.submissions if submission.accepted
-    )
-    if not entries:
-        raise _failure(client, campaign, "nothing was accepted")
+def _empty_manifest(client: ChainClient, host: Host, policy: CampaignPolicy, scores: Scores | None) -> Manifest:
     reference = None
     if policy.reference:
         payload = Cid.parse(policy.reference)
@@ -187,9 +244,9 @@ def _manifest(client: ChainClient, host: Host, campaign: int, policy: CampaignPo
         license=policy.license,
         consent=policy.consent,
         network=network_name(client),
-        rule=scores.rule,
-        entries=entries,
-        groups=scores.groups,
+        rule=scores.rule if scores else "",
+        entries=(),
+        groups=scores.groups if scores else (),
         prompted=policy.prompts.columns if policy.prompts else (),
         wanted=tuple(f"{want} +{want.extra_percent}%"[:MAX_GROUP_NAME] for want in policy.wants),
     )

@@ -16,7 +16,7 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.participant.campaign_status import campaign_status
 from hydra_node.roles.participant.datasets import current_dataset
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.sponsor.campaigns.follow import resume
+from hydra_node.roles.sponsor.campaigns.follow import resume, snapshot
 from hydra_node.session.session import Session
 
 
@@ -79,7 +79,8 @@ def resolve_with_identity(session: Session, source: Source) -> tuple[str | Frame
 def look_up(session: Session, source: Source) -> str | Frame:
     """Return a source in the form that the readers take. Only a campaign needs a chain and a wallet.
 
-    A campaign becomes the CID of its reviewed dataset, once it has ended, and data in memory becomes a `Frame`.
+    A campaign becomes the CID of its reviewed dataset. An open one gives what has come so far. For one that has closed,
+    this waits for the final scores. Data in memory becomes a `Frame`.
     """
     check_source("the data", source)
     if is_in_memory(source):
@@ -91,9 +92,10 @@ def look_up(session: Session, source: Source) -> str | Frame:
     require_job(client, number, Kind.CAMPAIGN)
     job = client.escrow.job(number)
     if not job.ended_at:
+        client.history.refresh()
+        if not job.canceled_at and (not job.started_at or client.history.now < job.work_end):
+            return str(session.run(lambda report: snapshot(session, report, number)))
         session.note(f"waiting for the end of campaign {number}: {current_phase(client, number)}")
-        if job.sponsor == client.address and not job.canceled_at:
-            session.note("to close it to further submissions, run: " + client.command(f"job cancel {number}"))
     return str(session.run(lambda report: resume(session, report, number)))
 
 

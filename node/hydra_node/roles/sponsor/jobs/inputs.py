@@ -66,7 +66,7 @@ class JobInputs(NamedTuple):
 
 
 def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
-    """Look up the data and the trainers that a request names. Only `campaign:N` needs a chain, and waits for its end.
+    """Look up the data and the trainers that a request names. Only `campaign:N` needs a chain.
 
     Raises:
         InvalidOptionError: The request names too few or too many trainers, or has reading options but no file.

@@ -1,21 +1,18 @@
-"""What a campaign has bought, read from a node's data directory. This needs no peer and no wallet."""
+"""What a campaign has received, read from a node's data directory. This needs no peer and no wallet."""
 
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
 from hydra_node.datasets import dates, images, items
-from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError
-from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import FileWalk
-from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.campaigns.view import written_texts
 
 
@@ -26,47 +23,44 @@ def submission_number(submission_id: int) -> int:
 
 @dataclass(frozen=True)
 class Delivery:
-    """A finished campaign whose accepted items and scores are pinned in the data directory `folder`."""
+    """A campaign whose accepted submissions are pinned in the data directory `folder` as they arrive.
+
+    Its items have the `columns`, of which the sponsor has supplied the `prompted` ones.
+    """
 
     campaign: int
     sponsor: str
     folder: str
-    manifest_cid: str
-    scores_cid: str
-
-    @cached_property
-    def manifest(self) -> Manifest:
-        """Everything that the validators accepted."""
-        return Manifest.from_node(large_nodes.read(Cid.parse(self.manifest_cid), self._block).value)
-
-    @cached_property
-    def scores(self) -> Scores:
-        return Scores.read(large_nodes.read(Cid.parse(self.scores_cid), self._block).value)
-
-    @cached_property
-    def entries(self) -> dict[int, ManifestEntry]:
-        """The submissions that have accepted items, by number."""
-        return {submission_number(entry.submission): entry for entry in self.manifest.entries}
-
-    @cached_property
-    def columns(self) -> tuple[Column, ...]:
-        return self.manifest.columns
+    columns: tuple[Column, ...]
+    prompted: tuple[str, ...]
 
     @cached_property
     def contributed_columns(self) -> list[Column]:
         """The columns to screen. The sponsor knows what its own prompts say."""
-        return [column for column in self.columns if column.name not in self.manifest.prompted]
+        return [column for column in self.columns if column.name not in self.prompted]
 
     @property
     def has_texts(self) -> bool:
         return any(column.kind in ("text", "messages") for column in self.contributed_columns)
 
-    def read(self, submission: int) -> dict[int, Item]:
-        """Return a submission's items by index. Rejected ones are missing if it is wholly rejected."""
-        entry = self.entries.get(submission)
-        if entry is None:
-            return {}
-        return dict(enumerate(items.unpack(self._file(entry.payload))))
+    @property
+    def has_recordings(self) -> bool:
+        """Whether contributors record clips, which listeners can then check."""
+        return any(column.kind == "audio" for column in self.contributed_columns)
+
+    def read(self, payload: str) -> tuple[Item, ...]:
+        """Return all items of a stored submission, given the CID of its payload. Raises HydraError if it is gone."""
+        walk = FileWalk(Cid.parse(payload), items.MAX_PAYLOAD_BYTES)
+        chunks = []
+        try:
+            while walk.wanted is not None:
+                chunks.append(walk.feed(self._store.get(walk.wanted)))
+        except ContentNotFoundError as error:
+            raise HydraError(
+                f"this machine no longer has the data of campaign {self.campaign}",
+                remedy=f"run: hydra-node campaign review {self.campaign}",
+            ) from error
+        return items.unpack(b"".join(chunks))
 
     def decode(self, item: Item) -> Row | None:
         """Return an item's cells with its class by name, or None if it is malformed, as a rejected one may be."""
@@ -88,21 +82,3 @@ class Delivery:
     @cached_property
     def _store(self) -> BlockStore:
         return BlockStore(Path(self.folder, "store"))
-
-    def _block(self, cid: Cid) -> bytes:
-        try:
-            return self._store.get(cid)
-        except ContentNotFoundError as error:
-            raise self._missing(f"the data of campaign {self.campaign}") from error
-
-    def _file(self, cid: Cid) -> bytes:
-        walk = FileWalk(cid, items.MAX_PAYLOAD_BYTES)
-        chunks = []
-        while walk.wanted is not None:
-            chunks.append(walk.feed(self._block(walk.wanted)))
-        return b"".join(chunks)
-
-    def _missing(self, what: str) -> HydraError:
-        return HydraError(
-            f"this machine no longer has {what}", remedy=f"run: hydra-node campaign review {self.campaign}"
-        )

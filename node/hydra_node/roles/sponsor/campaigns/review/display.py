@@ -9,8 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import audio, images
+from hydra_node.datasets.campaign_manifest import CheckResult
 from hydra_node.datasets.columns import Row
-from hydra_node.roles.sponsor.campaigns.review.submissions import ItemState, ReviewedItem
+from hydra_node.protocol.campaigns.quality import ClipFault
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState
+from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem
 
 _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
 _HARMLESS = "\n\t\u200c\u200d"  # Persian, Indic scripts and emoji need the two joiners
@@ -30,6 +33,26 @@ class Cell:
 def is_sensitive(item: ReviewedItem) -> bool:
     """Return whether to show an item only on request: it is flagged, or was rejected, so that no check read it."""
     return bool(item.flags) or item.state is ItemState.REJECTED
+
+
+def remarks(item: ReviewedItem) -> list[str]:
+    """Return what validators, listeners and the sponsor have said about an item, in short phrases."""
+    check = item.check
+    applies = {
+        item.reason: item.reason != "",
+        f"doubt {check.doubt or 0:.2f}": check.doubt is not None,
+        check.fault.replace("_", " "): check.fault not in ("", ClipFault.NONE),
+        f"anomaly {item.anomaly}": check.doubt is None and item.anomaly is not None,
+        f"votes: {check.votes_for} for, {check.votes_against} against": check.votes_for + check.votes_against > 0,
+        check.result.value: check.result is not CheckResult.UNCHECKED,
+    }
+    return [visible(remark) for remark in applies if applies[remark]]
+
+
+def item_cells(item: ReviewedItem) -> list[Cell]:
+    """Return the parts of an item, followed by the original of each part that the sponsor has corrected."""
+    originals = {f"{each.column} before the correction": each.original for each in item.check.corrections}
+    return [*cells(item.row or {}), *cells(originals)]
 
 
 def cells(row: Row) -> Iterator[Cell]:

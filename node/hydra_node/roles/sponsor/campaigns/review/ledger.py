@@ -1,12 +1,43 @@
-"""The flags and decisions of one deployment's campaigns. Every change is on disk when its method returns."""
+"""What is known and decided about each item of one deployment's campaigns, in SQLite.
+
+Every source of knowledge has columns of its own, and none overwrites another's. It therefore does not matter in which
+order checks, votes, decisions and the final scores arrive, or which process stores them. The view `reviewed` combines
+them into an item's state, and is the only place where that rule is written.
+
+The table `submissions` has a row for each revealed submission, by its ID on chain:
+
+    invitation    the key of the invitation under which it was made, or ""
+    is_checked    whether a validator's check has arrived
+    is_stored     whether this machine has the payload
+    rejection     why validators reject all of it, or ""
+    paid_wei      its pay as a decimal string, or NULL before the final scores
+    is_reviewed   whether the sponsor has decided anything about it
+    drop_all      the sponsor's `ItemVerdict` if all of it is dropped
+    voted_at      a number that grows whenever its votes change
+
+The table `items` has a row for each of their items:
+
+    advice                       why one validator would reject the item; "" if it would not, and NULL before its check
+    score, score_reason          the final result, which replaces the advice
+    anomaly, clip                see `CheckedItem`; the measures of a clip are JSON
+    doubt, fault                 see `ClipDoubt`
+    personal_data, moderation    each screen's flags with commas between them, or NULL before it has read the item
+    decision, corrections        the sponsor's `ItemVerdict`, and a JSON list of `Correction`s
+    votes_for, votes_against     the listeners' tally, and in `heard` their reason against the item
+    lot                          a random number, which orders the clips that nobody doubts
+
+In the table `votes`, a row without a verdict is a clip that is assigned to a listener.
+"""
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Self
+
+import msgspec
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.database import open_database, transaction
@@ -15,42 +46,83 @@ from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.system.filesystem import private_directory
 
-WHOLE_SUBMISSION = -1
-"""The index under which a decision about a whole submission is kept."""
-_SCHEMA = """
+AGREEING_VOTES = 2
+"""How many listeners must agree in order to confirm or to drop a clip."""
+UNDECIDED = f"clip NOT NULL AND advice = '' AND decision IS NULL AND max(votes_for, votes_against) < {AGREEING_VOTES}"
+"""The SQL condition for the clips that listeners can still decide about."""
+_SCHEMA = f"""
 PRAGMA synchronous = FULL;
-CREATE TABLE IF NOT EXISTS deliveries (campaign PRIMARY KEY, sponsor, folder, manifest_cid, scores_cid);
-CREATE TABLE IF NOT EXISTS findings (
-    campaign, screen, submission, item, flags, PRIMARY KEY (campaign, screen, submission, item)
+PRAGMA foreign_keys = ON;
+CREATE TABLE IF NOT EXISTS campaigns (campaign INTEGER PRIMARY KEY, delivery, votes_until DEFAULT 0);
+CREATE TABLE IF NOT EXISTS submissions (
+    submission INTEGER PRIMARY KEY, campaign, contributor, invitation, payload, is_withdrawn DEFAULT 0, paid_wei,
+    is_checked DEFAULT 0, is_stored DEFAULT 0, rejection DEFAULT '', is_reviewed DEFAULT 0, drop_all, voted_at DEFAULT 0
 );
-CREATE TABLE IF NOT EXISTS decisions (campaign, submission, item, decision, PRIMARY KEY (campaign, submission, item));
+CREATE TABLE IF NOT EXISTS items (
+    campaign, submission INTEGER REFERENCES submissions ON DELETE CASCADE, item, advice, score, score_reason, anomaly,
+    clip, doubt, fault, personal_data, moderation, decision, corrections, votes_for DEFAULT 0, votes_against DEFAULT 0,
+    heard, lot DEFAULT (random()), PRIMARY KEY (submission, item)
+);
+CREATE TABLE IF NOT EXISTS votes (
+    campaign, submission INTEGER REFERENCES submissions ON DELETE CASCADE, item, listener, verdict, ticket, assigned_at,
+    PRIMARY KEY (submission, item, listener)
+);
+CREATE INDEX IF NOT EXISTS by_contributor ON submissions (campaign, contributor);
+CREATE INDEX IF NOT EXISTS by_mark ON submissions (voted_at);
+CREATE INDEX IF NOT EXISTS by_listener ON votes (campaign, listener);
+CREATE INDEX IF NOT EXISTS by_doubt ON items (campaign, doubt) WHERE {UNDECIDED};
+CREATE INDEX IF NOT EXISTS by_lot ON items (campaign, lot) WHERE {UNDECIDED};
+CREATE VIEW IF NOT EXISTS reviewed AS SELECT *,
+    coalesce(score_reason, advice, '') AS reason,
+    coalesce(drop_all, decision, heard) AS drop_reason,
+    CASE WHEN NOT coalesce(score > 0, advice = '', 0) THEN 'rejected'
+        WHEN drop_all NOT NULL OR decision != 'keep' THEN 'dropped'
+        WHEN decision = 'keep' THEN 'kept'
+        WHEN votes_against >= {AGREEING_VOTES} AND corrections IS NULL THEN 'dropped'
+        WHEN personal_data != '' THEN 'withheld'
+        WHEN moderation != '' THEN 'flagged'
+        ELSE 'kept' END AS state,
+    CASE WHEN corrections NOT NULL THEN 'corrected'
+        WHEN decision = 'keep' OR votes_for >= {AGREEING_VOTES} THEN 'confirmed'
+        ELSE 'unchecked' END AS result
+FROM submissions CROSS JOIN items USING (campaign, submission);
 """
 
 
-class Screen(StrEnum):
-    """An advisory check."""
+class ItemState(StrEnum):
+    """Whether an item is in the dataset, and why."""
 
-    PERSONAL_DATA = auto()
-    MODERATION = auto()
-
-
-class Decision(StrEnum):
-    """What the sponsor has done with a submission or an item."""
-
-    DROP = auto()
-    RESTORE = auto()
+    KEPT = auto()
+    # The classifier errs most on harmless texts about some groups, so removing what it flags would bias the dataset.
+    FLAGGED = auto()  # in the dataset, with a moderation flag that awaits a decision
+    WITHHELD = auto()  # left out for personal data, until the sponsor restores it
+    DROPPED = auto()  # by the sponsor or by listeners
+    REJECTED = auto()  # by the validators
 
 
-class ItemPosition(NamedTuple):
-    """Where an item is in its campaign."""
+class ItemVerdict(StrEnum):
+    """What a listener or the sponsor says about an item. Each verdict but the first two is a reason to drop it.
 
-    submission: int
-    item: int
+    The reasons are a fixed list, so that the page can tell them to a speaker in the speaker's language.
+    """
+
+    KEEP = auto()
+    SKIP = auto()
+    WRONG_WORDS = auto()
+    CUT_OFF = auto()
+    HARD_TO_HEAR = auto()
+    OTHER = auto()
+
+
+DROP_REASONS = tuple(each for each in ItemVerdict if each not in (ItemVerdict.KEEP, ItemVerdict.SKIP))
 
 
 @dataclass(frozen=True)
 class ReviewStore:
-    """A SQLite file that threads and processes may share. Every method raises HydraError if it is damaged."""
+    """A SQLite file that threads and processes may share. Every method raises HydraError if it is damaged.
+
+    A change is on disk when its method returns or its transaction ends.
+    """
 
     path: Path
 
@@ -60,58 +132,38 @@ class ReviewStore:
         return cls(home / "reviews" / f"{network_name(client)}.sqlite")
 
     def add_delivery(self, delivery: Delivery) -> None:
-        """Record where a campaign's data is. A review of other data under the same number is forgotten."""
-        earlier = self.delivery(delivery.campaign)
-        # Only a host that restores a backup changes a final result. The positions then refer to other items.
-        if earlier and earlier.scores_cid != delivery.scores_cid:
-            self._write("DELETE FROM findings WHERE campaign = ?", [(delivery.campaign,)])
-            self._write("DELETE FROM decisions WHERE campaign = ?", [(delivery.campaign,)])
-        self._write("REPLACE INTO deliveries VALUES (?, ?, ?, ?, ?)", [astuple(delivery)])
+        """Record what a campaign collects, and where its data is."""
+        if delivery != self.delivery(delivery.campaign):
+            row = (delivery.campaign, msgspec.json.encode(delivery))
+            self.write("REPLACE INTO campaigns (campaign, delivery) VALUES (?, ?)", [row])
 
     def delivery(self, campaign: int) -> Delivery | None:
-        """Return a campaign's data, if this machine has fetched it."""
-        rows = self._read("SELECT * FROM deliveries WHERE campaign = ?", campaign)
-        return Delivery(*rows[0]) if rows else None
+        """Return a campaign's data, if this machine follows the campaign or has fetched it."""
+        rows = self.read("SELECT delivery FROM campaigns WHERE campaign = ?", campaign)
+        return msgspec.json.decode(rows[0]["delivery"], type=Delivery) if rows else None
 
-    # Flags
-
-    def add_findings(self, campaign: int, screen: Screen, flags: Mapping[ItemPosition, Iterable[str]]) -> None:
-        """Record that items were screened, also those that got no flag."""
-        rows = [(campaign, screen, *place, ",".join(sorted(found))) for place, found in flags.items()]
-        self._write("REPLACE INTO findings VALUES (?, ?, ?, ?, ?)", rows)
-
-    def screened(self, campaign: int, screen: Screen) -> set[ItemPosition]:
-        rows = self._read("SELECT submission, item FROM findings WHERE campaign = ? AND screen = ?", campaign, screen)
-        return {ItemPosition(*row) for row in rows}
-
-    def flags(self, campaign: int, screen: Screen) -> dict[ItemPosition, tuple[str, ...]]:
-        """Return one screen's flags, for the items that have any."""
-        query = "SELECT submission, item, flags FROM findings WHERE campaign = ? AND screen = ? AND flags != ''"
-        rows = self._read(query, campaign, screen)
-        return {ItemPosition(submission, item): tuple(flags.split(",")) for submission, item, flags in rows}
-
-    # Decisions
-
-    def decide(self, campaign: int, places: Iterable[ItemPosition], decision: Decision) -> None:
-        self._write("REPLACE INTO decisions VALUES (?, ?, ?, ?)", [(campaign, *place, decision) for place in places])
-
-    def decisions(self, campaign: int) -> dict[ItemPosition, Decision]:
-        rows = self._read("SELECT submission, item, decision FROM decisions WHERE campaign = ?", campaign)
-        return {ItemPosition(submission, item): Decision(decision) for submission, item, decision in rows}
-
-    def _read(self, query: str, *values: object) -> list[Any]:
+    def read(self, query: str, *values: object) -> list[sqlite3.Row]:
+        """Return the rows of an SQL query."""
         with self._opened() as database:
             return database.execute(query, values).fetchall()
 
-    def _write(self, statement: str, rows: Iterable[tuple[object, ...]]) -> None:
+    def write(self, statement: str, rows: Iterable[tuple[object, ...]]) -> int:
+        """Run an SQL statement for each of the `rows` in one transaction, and return how many rows it changed."""
+        with self.writing() as database:
+            return database.executemany(statement, rows).rowcount
+
+    @contextmanager
+    def writing(self) -> Iterator[sqlite3.Connection]:
+        """Yield a connection whose statements form one transaction."""
         with self._opened() as database, transaction(database):
-            database.executemany(statement, rows)
+            yield database
 
     @contextmanager
     def _opened(self) -> Iterator[sqlite3.Connection]:
         private_directory(self.path.parent)
         try:
             with closing(open_database(self.path, _SCHEMA)) as database:
+                database.row_factory = sqlite3.Row
                 yield database
         except sqlite3.DatabaseError as error:
             raise HydraError(

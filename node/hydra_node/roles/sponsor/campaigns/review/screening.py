@@ -1,10 +1,13 @@
 """Run the advisory checks on a campaign's accepted items. Each item is read once, and an interrupted run resumes."""
 
 import asyncio
-from collections import defaultdict
+import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from enum import StrEnum, auto
+from itertools import groupby
+from operator import itemgetter
 
 import filelock
 
@@ -13,9 +16,17 @@ from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, Note, Notice
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemPosition, ReviewStore, Screen
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.system import extras
 from hydra_node.system.terminal import pluralize
+
+
+class Screen(StrEnum):
+    """An advisory check. Its value names the column of the ledger that holds its flags."""
+
+    PERSONAL_DATA = auto()
+    MODERATION = auto()
+
 
 NO_MODEL = "none"
 LIMITS = "the check for hate speech and threats reads English only, and misses much even there"
@@ -31,16 +42,15 @@ Check = Callable[[Sequence[str]], Sequence[Iterable[str]]]
 """Returns the flags of each text."""
 
 
-def unscreened(delivery: Delivery, ledger: ReviewStore, screen: Screen) -> list[ItemPosition]:
-    """Return the accepted items that a screen applies to and has not read."""
+def unscreened(delivery: Delivery, ledger: ReviewStore, screen: Screen) -> list[sqlite3.Row]:
+    """Return the `submission`, `payload` and `item` of the stored items that a screen applies to and has not read."""
     has_names = any(column.kind == "category" and column.role != "label" for column in delivery.columns)
     applies = delivery.has_texts or (has_names and screen is Screen.PERSONAL_DATA)
     if not applies:
         return []
-    accepted = {
-        ItemPosition(submission, index) for submission, entry in delivery.entries.items() for index in entry.accepted
-    }
-    return sorted(accepted - ledger.screened(delivery.campaign, screen))
+    query = f"""SELECT submission, payload, item FROM reviewed WHERE campaign = ? AND {screen} IS NULL
+        AND is_stored AND NOT is_withdrawn AND state != 'rejected' ORDER BY submission, item"""
+    return ledger.read(query, delivery.campaign)
 
 
 @dataclass(frozen=True)
@@ -75,21 +85,20 @@ class Screening:
         left = len(pending)
         self._show_progress(screen, left)
         check = await asyncio.to_thread(load)
-        by_submission = defaultdict(list)
-        for place in pending:
-            by_submission[place.submission].append(place)
         size = _ITEMS_AT_ONCE[screen]
-        for submission, places in by_submission.items():
-            items = await asyncio.to_thread(self.delivery.read, submission)
-            for start in range(0, len(places), size):
+        for (submission, payload), rows in groupby(pending, itemgetter("submission", "payload")):
+            items = await asyncio.to_thread(self.delivery.read, payload)
+            indices = [row["item"] for row in rows]
+            for start in range(0, len(indices), size):
                 self._show_progress(screen, left)
-                batch = {place: items[place.item] for place in places[start : start + size]}
-                await asyncio.to_thread(self._record, screen, check, batch)
+                batch = {index: items[index] for index in indices[start : start + size]}
+                await asyncio.to_thread(self._record, screen, check, submission, batch)
                 left -= len(batch)
 
-    def _record(self, screen: Screen, check: Check, batch: dict[ItemPosition, Item]) -> None:
+    def _record(self, screen: Screen, check: Check, submission: int, batch: dict[int, Item]) -> None:
         texts = ["\n\n".join(self.delivery.texts(item)) for item in batch.values()]
-        self.ledger.add_findings(self.delivery.campaign, screen, dict(zip(batch, check(texts), strict=True)))
+        rows = [(",".join(sorted(flags)), submission, index) for index, flags in zip(batch, check(texts), strict=True)]
+        self.ledger.write(f"UPDATE items SET {screen} = ? WHERE submission = ? AND item = ?", rows)
 
     def _load_moderator(self) -> Check:
         with extras.explained():
@@ -106,7 +115,7 @@ class Screening:
 
     @asynccontextmanager
     async def _only_moderator(self) -> AsyncIterator[None]:
-        """A command and the wallet's node see a campaign end together. One runs the model, and the other watches."""
+        """A command and the wallet's node see the same submissions. One runs the model, and the other watches."""
         lock = filelock.FileLock(self.ledger.path.with_suffix(f".{self.delivery.campaign}.lock"))
         while not lock.is_locked:
             try:
@@ -119,7 +128,7 @@ class Screening:
         finally:
             lock.release()
 
-    async def _pending(self, screen: Screen) -> list[ItemPosition]:
+    async def _pending(self, screen: Screen) -> list[sqlite3.Row]:
         return await asyncio.to_thread(unscreened, self.delivery, self.ledger, screen)
 
     def _show_progress(self, screen: Screen, left: int) -> None:

@@ -1,41 +1,25 @@
 """Browse a campaign's submissions, and decide what its dataset holds."""
 
-import hashlib
+import sqlite3
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum, auto
+from functools import lru_cache
+from itertools import groupby
+from operator import itemgetter
 
 import msgspec
-from msgspec.structs import replace
 
-from hydra_node.chain.addresses import parse_address
-from hydra_node.datasets.campaign_manifest import Manifest
+from hydra_node.datasets import items as item_codec
+from hydra_node.datasets.campaign_manifest import Correction, RowCheck, apply_corrections, correctable_columns
 from hydra_node.datasets.columns import Row
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.scores import ScoredSubmission, Standing
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.campaigns.review.ledger import (
-    WHOLE_SUBMISSION,
-    Decision,
-    ItemPosition,
-    ReviewStore,
-    Screen,
-)
-from hydra_node.system.terminal import pluralize
+from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.selection import IN_DATASET, row_check
 
 PAGE_ITEMS = 24
-
-
-class ItemState(StrEnum):
-    """Whether an item is in the dataset, and why."""
-
-    KEPT = auto()
-    # The classifier errs most on harmless texts about some groups, so removing what it flags would bias the dataset.
-    FLAGGED = auto()  # in the dataset, with a moderation flag that awaits a decision
-    WITHHELD = auto()  # left out for personal data, until the sponsor restores it
-    DROPPED = auto()  # by the sponsor
-    REJECTED = auto()  # by the validators
+_LISTED = "campaign = ? AND NOT is_withdrawn AND (is_checked OR paid_wei NOT NULL)"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +28,7 @@ class ReviewedSubmission:
 
     Attributes:
         number: The submission's place in the campaign, from 1.
+        paid_wei: The submission's pay, which is 0 until the campaign has ended.
         unchecked: How many of its items validators accepted without the means to judge them.
         reasons: Why validators rejected it or some of its items.
         is_dropped: Whether the sponsor dropped it as a whole.
@@ -69,203 +54,224 @@ class ReviewedItem:
     """One item of a submission.
 
     Attributes:
+        submission: The number of the item's submission.
         index: The item's place in the submission, from 0.
         state: "kept", "flagged", "withheld", "dropped" or "rejected". Kept and flagged items are in the dataset.
-        reason: Why validators rejected it, or "unchecked" if they accepted it without the means to judge it.
+        reason: Why the item was rejected or dropped, or "unchecked" if validators accepted it without the means to
+            judge it.
         flags: What the advisory checks found, such as "hate speech". They do not read rejected items.
-        row: The cells by column, with a photo as PNG bytes and a recording as 16 kHz int16 samples. A stranger wrote
-            them, so print them with `repr`.
-            None for a rejected item that is malformed, or whose whole submission was rejected.
+        anomaly: How unlike the reference a validator found the item, or None if its check is missing.
+        check: The doubt about a recording, the listeners' votes, and the corrections with their original values.
+        row: The cells by column after any correction, with a photo as PNG bytes and a recording as 16 kHz int16
+            samples. A stranger wrote them, so print them with `repr`. None for a rejected item that is malformed, and
+            if the submission has not been downloaded, as one that was rejected entirely never is.
     """
 
+    submission: int
     index: int
     state: ItemState
     reason: str
     flags: tuple[str, ...]
+    anomaly: int | None
+    check: RowCheck
     row: Row | None
 
 
 @dataclass(frozen=True)
-class _Verdicts:
-    """A campaign's flags and decisions at one moment."""
+class ReviewedPerson:
+    """What one person has done for a campaign. Withdrawn submissions do not count.
 
-    moderation: Mapping[ItemPosition, tuple[str, ...]]
-    personal_data: Mapping[ItemPosition, tuple[str, ...]]
-    decisions: Mapping[ItemPosition, Decision]
+    Attributes:
+        invitation: The key of the person's invitation, or "" for a stranger.
+        contributor: The account that has submitted, or "" if the person has only listened.
+        submitted: How many items the person has submitted.
+        kept: How many of those items are in the dataset.
+        kept_seconds: The length of the recordings among the kept items.
+        votes: On how many of other people's clips the person has voted. Skipping a clip is no vote.
+    """
 
-    def is_dropped(self, submission: int) -> bool:
-        return self.decisions.get(ItemPosition(submission, WHOLE_SUBMISSION)) is Decision.DROP
-
-    def state(self, submission: int, index: int) -> ItemState:
-        """Return the state of an accepted item."""
-        place = ItemPosition(submission, index)
-        decision = self.decisions.get(place)
-        if self.is_dropped(submission) or decision is Decision.DROP:
-            return ItemState.DROPPED
-        if decision is Decision.RESTORE:
-            return ItemState.KEPT
-        if place in self.personal_data:
-            return ItemState.WITHHELD
-        return ItemState.FLAGGED if place in self.moderation else ItemState.KEPT
-
-    def flags(self, place: ItemPosition) -> tuple[str, ...]:
-        return self.moderation.get(place, ()) + self.personal_data.get(place, ())
-
-    def left_out(self) -> list[ItemPosition]:
-        """Return the items and the whole submissions that are dropped or withheld, in order."""
-        places = {*self.personal_data, *self.decisions}
-        return sorted(place for place in places if self.decisions.get(place) is not Decision.RESTORE)
-
-    def states(self, scored: ScoredSubmission) -> list[ItemState]:
-        submission = submission_number(scored.id)
-        return [
-            self.state(submission, index) if score else ItemState.REJECTED for index, score in enumerate(scored.buckets)
-        ]
+    invitation: str
+    contributor: str
+    submitted: int
+    kept: int
+    kept_seconds: float
+    votes: int
 
 
 @dataclass(frozen=True)
 class Review:
-    """The sponsor's review of a finished campaign. Get one from `Campaign.review`.
+    """The sponsor's review of a campaign, which may still be open. Get one from `Campaign.review`.
 
-    A decision is saved at once, and holds whenever the campaign's dataset is built on this machine afterward. It
-    changes nobody's pay. Every method raises HydraError for a submission or an item that does not exist.
+    It shows a submission once a validator has checked it. While the wallet's node runs, further submissions and votes
+    appear by themselves. A decision is saved at once, and holds whenever the campaign's dataset is built on this
+    machine afterward. It overrules the listeners, and changes nobody's pay. Every method raises HydraError for a
+    submission or an item that does not exist.
     """
 
     _delivery: Delivery = field(repr=False)
     _ledger: ReviewStore = field(repr=False)
 
-    def submissions(self) -> list[ReviewedSubmission]:
-        """Return the submissions, except those that their contributors have withdrawn."""
-        verdicts = _read_verdicts(self._delivery, self._ledger)
-        return [self._summarize(scored, verdicts) for scored in self._all_scored().values()]
+    def totals(self) -> dict[str, int]:
+        """Return the number of items in each state and, under the key "submissions", the number of submissions."""
+        campaign = self._delivery.campaign
+        by_state = self._ledger.read(f"SELECT state, count(*) FROM reviewed WHERE {_LISTED} GROUP BY state", campaign)
+        [[submissions]] = self._ledger.read(f"SELECT count(*) FROM submissions WHERE {_LISTED}", campaign)
+        return dict.fromkeys(map(str, ItemState), 0) | dict(map(tuple, by_state)) | {"submissions": submissions}
+
+    def submissions(self, *, start: int = 0, count: int | None = None) -> list[ReviewedSubmission]:
+        """Return the submissions, except withdrawn ones: all or at most `count`, after skipping `start`."""
+        _check_page(start, count or 0)
+        page = f"SELECT submission FROM submissions WHERE {_LISTED} ORDER BY submission LIMIT ? OFFSET ?"
+        query = f"SELECT * FROM reviewed WHERE submission IN ({page}) ORDER BY submission"
+        rows = self._ledger.read(query, self._delivery.campaign, -1 if count is None else count, start)
+        return [_summarize(list(group)) for _, group in groupby(rows, itemgetter("submission"))]
+
+    def submission(self, number: int) -> ReviewedSubmission:
+        """Return the submission with this place in the campaign."""
+        return _summarize(self._rows(number))
 
     def items(
-        self, submission: int, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
+        self, submission: int | None = None, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
     ) -> list[ReviewedItem]:
-        """Return a submission's items, or those in one `state`: at most `count`, after skipping `start`."""
+        """Return at most `count` items after skipping `start`, either in any state or in one `state`.
+
+        The items of a `submission` come in their order. Without one, the most doubted of the whole campaign come first.
+        """
         if state not in (None, *ItemState):
             raise HydraError(f"there is no state {state!r}", expected=", ".join(ItemState))
-        if min(start, count) < 0:
-            raise HydraError("start and count must not be negative")
-        scored = self._scored(submission)
-        verdicts = _read_verdicts(self._delivery, self._ledger)
-        states = verdicts.states(scored)
-        matching = [index for index, each in enumerate(states) if state in (None, each)]
-        contents = self._delivery.read(submission)
-        reasons = self._reasons(scored)
-        return [
-            ReviewedItem(
-                index=index,
-                state=states[index],
-                reason=reasons.get(index, ""),
-                flags=verdicts.flags(ItemPosition(submission, index)),
-                row=self._delivery.decode(contents[index]) if index in contents else None,
-            )
-            for index in matching[start : start + count]
-        ]
+        _check_page(start, count)
+        if submission is None:
+            query = f"""SELECT * FROM reviewed WHERE {_LISTED} AND state = coalesce(?, state)
+                ORDER BY doubt DESC, anomaly DESC, submission, item LIMIT ? OFFSET ?"""
+            rows = self._ledger.read(query, self._delivery.campaign, state, count, start)
+        else:
+            rows = [row for row in self._rows(submission) if state in (None, row["state"])][start : start + count]
+        read = lru_cache(1)(self._delivery.read)  # so that one payload at a time is in memory
+        return [self._describe(row, read(row["payload"])[row["item"]] if row["is_stored"] else None) for row in rows]
 
-    def drop(self, submission: int, items: Iterable[int] | None = None) -> None:
-        """Leave a submission out of the dataset, or only its `items`, given by index."""
-        self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.DROP)
+    def people(self) -> list[ReviewedPerson]:
+        """Return what each person has submitted and checked, for example to pay for it. A person is an invitation."""
+        query = f"""SELECT invitation, max(contributor), sum(submitted), sum(kept), total(seconds), sum(votes) FROM (
+            SELECT invitation, contributor, 1 AS submitted, state IN (?, ?) AS kept, 0 AS votes,
+                (state IN (?1, ?2)) * json_extract(clip, '$.seconds') AS seconds FROM reviewed WHERE {_LISTED}
+            UNION ALL SELECT listener, '', 0, 0, 1, 0 FROM votes WHERE campaign = ?3 AND verdict != 'skip'
+        ) GROUP BY coalesce(nullif(invitation, ''), contributor)"""
+        return [ReviewedPerson(*row) for row in self._ledger.read(query, *IN_DATASET, self._delivery.campaign)]
+
+    def drop(self, submission: int, items: Iterable[int] | None = None, *, reason: str = "other") -> None:
+        """Leave a submission out of the dataset, or only its `items`, given by index.
+
+        On a hosted network, the page tells a speaker the `reason`: "wrong_words", "cut_off", "hard_to_hear" or "other".
+        """
+        if reason not in DROP_REASONS:
+            raise HydraError(f"there is no reason {reason!r}", expected=", ".join(DROP_REASONS))
+        if items is None:
+            self._decide_all(submission, reason)
+        else:
+            self._decide(submission, items, "decision", reason)
 
     def restore(self, submission: int, items: Iterable[int] | None = None) -> None:
         """Keep flagged, withheld or dropped `items`. Without `items`, only undo the drop of the submission."""
-        if items is not None and _read_verdicts(self._delivery, self._ledger).is_dropped(submission):
-            raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
-        self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.RESTORE)
-
-    def _all_scored(self) -> dict[int, ScoredSubmission]:
-        scored = {submission_number(each.id): each for each in self._delivery.scores.submissions}
-        return {
-            submission: each
-            for submission, each in sorted(scored.items())
-            if submission in self._delivery.entries or not each.accepted
-        }
-
-    def _scored(self, submission: int) -> ScoredSubmission:
-        scored = self._all_scored().get(submission)
-        if scored is None:
-            campaign = self._delivery.campaign
-            raise HydraError(
-                f"campaign {campaign} has no submission {submission!r}",
-                remedy=f"see: hydra-node campaign review {campaign}",
-            )
-        return scored
-
-    def _places(self, submission: int, items: Iterable[int] | None) -> list[ItemPosition]:
-        accepted = set(self._scored(submission).accepted)
         if items is None:
-            return [ItemPosition(int(submission), WHOLE_SUBMISSION)]
-        places = []
-        for index in items:
-            if index not in accepted:
-                raise HydraError(
-                    f"submission {submission} has no accepted item {index!r}", expected="an item that was paid for"
-                )
-            places.append(ItemPosition(int(submission), int(index)))  # SQLite would store a NumPy integer as bytes
-        return places
+            self._decide_all(submission, None)
+        elif self.submission(submission).is_dropped:
+            raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
+        else:
+            self._decide(submission, items, "decision", ItemVerdict.KEEP)
 
-    def _reasons(self, scored: ScoredSubmission) -> dict[int, str]:
-        names = dict(enumerate(self._delivery.scores.reasons))
-        return {index: names.get(code, "").replace("-", " ") for index, code in enumerate(scored.reasons)}
+    def correct(self, submission: int, item: int, value: str, *, column: str | None = None) -> None:
+        """Replace a text of an item, such as its transcript, or its class label. The dataset also keeps the original.
 
-    def _summarize(self, scored: ScoredSubmission, verdicts: _Verdicts) -> ReviewedSubmission:
-        submission = submission_number(scored.id)
-        counts = Counter(verdicts.states(scored))
-        return ReviewedSubmission(
-            number=submission,
-            contributor=parse_address(scored.contributor),
-            paid_wei=scored.amount,
-            kept=counts[ItemState.KEPT],
-            flagged=counts[ItemState.FLAGGED],
-            withheld=counts[ItemState.WITHHELD],
-            dropped=counts[ItemState.DROPPED],
-            rejected=counts[ItemState.REJECTED],
-            unchecked=len(scored.unchecked),
-            reasons=self._delivery.scores.explain(scored),
-            is_dropped=verdicts.is_dropped(submission),
-            was_invited=scored.standing is not Standing.STRANGER,
+        A corrected recording returns to the dataset if listeners have dropped it. The original `value` undoes a
+        correction. Without a `column`, the value replaces the label or, if there is none, the item's only text.
+        """
+        columns = self._delivery.columns
+        correctable = correctable_columns(columns)
+        candidates = [column] if column else [name for name in correctable if correctable[name].role == "label"]
+        name, *others = candidates or [*correctable] or [""]
+        if others or name not in correctable:
+            raise HydraError(
+                "name a column that can be corrected", expected=", ".join(correctable) or "a text or label"
+            )
+        if not value.strip():
+            raise HydraError("the correction is empty", remedy="to leave the item out, drop it")
+        [row] = self._accepted(submission, [item])
+        submitted = self._delivery.read(row["payload"])[item]
+        original = item_codec.parse(columns, submitted)[name] or ""
+        corrections = [each for each in row_check(row).corrections if each.column != name]
+        if value != original:
+            corrections.append(Correction(name, original, value))
+        apply_corrections(columns, submitted, corrections)  # which raises an error if the value does not fit
+        self._decide(
+            submission, [item], "corrections", msgspec.json.encode(sorted(corrections)) if corrections else None
+        )
+
+    def _rows(self, number: int) -> list[sqlite3.Row]:
+        """Return the ledger's rows of a submission's items, in order."""
+        campaign = self._delivery.campaign
+        query = f"SELECT * FROM reviewed WHERE {_LISTED} AND submission = ? ORDER BY item"
+        # SQLite would take a NumPy integer for bytes.
+        rows = self._ledger.read(query, campaign, campaign << 32 | int(number)) if 0 < number < 2**32 else []
+        if not rows:
+            remedy = f"see: hydra-node campaign review {campaign}"
+            raise HydraError(f"campaign {campaign} has no submission {number!r}", remedy=remedy)
+        return rows
+
+    def _accepted(self, submission: int, items: Iterable[int]) -> list[sqlite3.Row]:
+        accepted = {row["item"]: row for row in self._rows(submission) if row["state"] != ItemState.REJECTED}
+        try:
+            return [accepted[index] for index in items]
+        except KeyError as error:
+            what = f"submission {submission} has no accepted item {error}"
+            raise HydraError(what, expected="an item that validators have not rejected") from None
+
+    def _decide(self, submission: int, items: Iterable[int], column: str, value: object) -> None:
+        changes = [(value, row["submission"], row["item"]) for row in self._accepted(submission, items)]
+        with self._ledger.writing() as database:
+            database.executemany(f"UPDATE items SET {column} = ? WHERE submission = ? AND item = ?", changes)
+            database.executemany(
+                "UPDATE submissions SET is_reviewed = 1 WHERE submission = ?", {each[1:2] for each in changes}
+            )
+
+    def _decide_all(self, submission: int, reason: str | None) -> None:
+        change = (reason, self._rows(submission)[0]["submission"])
+        self._ledger.write("UPDATE submissions SET drop_all = ?, is_reviewed = 1 WHERE submission = ?", [change])
+
+    def _describe(self, row: sqlite3.Row, submitted: item_codec.Item | None) -> ReviewedItem:
+        check = row_check(row)
+        corrected = submitted and apply_corrections(self._delivery.columns, submitted, check.corrections)
+        reason = row["drop_reason"] if row["state"] == ItemState.DROPPED else row["reason"]
+        flags = f"{row['moderation'] or ''},{row['personal_data'] or ''}".split(",")
+        return ReviewedItem(
+            submission=submission_number(row["submission"]),
+            index=row["item"],
+            state=ItemState(row["state"]),
+            reason=reason.replace("-", " ").replace("_", " "),
+            flags=tuple(filter(None, flags)),
+            anomaly=row["anomaly"],
+            check=check,
+            row=self._delivery.decode(corrected) if corrected else None,
         )
 
 
-def apply_review(delivery: Delivery, ledger: ReviewStore) -> tuple[Manifest, Counter[str]]:
-    """Return the manifest of the kept and the flagged items, and how many others were left out for each reason."""
-    verdicts = _read_verdicts(delivery, ledger)
-    left_out: Counter[str] = Counter()
-    entries = []
-    for submission, entry in delivery.entries.items():
-        kept = {}
-        flagged = 0
-        for index, score in zip(entry.accepted, entry.scores, strict=True):
-            match verdicts.state(submission, index):
-                case ItemState.KEPT:
-                    kept[index] = score
-                case ItemState.FLAGGED:
-                    kept[index] = score
-                    flagged += 1
-                case ItemState.WITHHELD:
-                    left_out[f"withheld as {verdicts.personal_data[ItemPosition(submission, index)][0]}"] += 1
-                case _:
-                    left_out["dropped in review"] += 1
-        if kept:
-            entries.append(replace(entry, accepted=tuple(kept), scores=tuple(kept.values()), flagged=flagged))
-    choice = [delivery.manifest.network, delivery.campaign, verdicts.left_out()]
-    selection = hashlib.sha256(msgspec.json.encode(choice)).hexdigest()
-    return replace(delivery.manifest, entries=tuple(entries), selection=selection), left_out
+def _check_page(start: int, count: int) -> None:
+    if not 0 <= min(start, count) <= max(start, count) < 2**63:
+        raise HydraError("start and count must not be negative", expected="less than 2**63")
 
 
-def describe_doubts(delivery: Delivery, ledger: ReviewStore) -> str:
-    """Return why the sponsor should review the submissions about which it has decided nothing, or ""."""
-    decided = {place.submission for place in ledger.decisions(delivery.campaign)}
-    undecided = [entry for number, entry in delivery.entries.items() if number not in decided]
-    unchecked = sum(len(delivery.scores.of(entry.submission).unchecked) for entry in undecided)
-    return f"kept {pluralize(unchecked, 'item')} that validators could not check" if unchecked else ""
-
-
-def _read_verdicts(delivery: Delivery, ledger: ReviewStore) -> _Verdicts:
-    campaign = delivery.campaign
-    return _Verdicts(
-        moderation=ledger.flags(campaign, Screen.MODERATION),
-        personal_data=ledger.flags(campaign, Screen.PERSONAL_DATA),
-        decisions=ledger.decisions(campaign),
+def _summarize(rows: Sequence[sqlite3.Row]) -> ReviewedSubmission:
+    first = rows[0]
+    states = Counter(row["state"] for row in rows)
+    reasons = Counter(row["reason"] for row in rows if row["reason"])
+    unchecked = reasons.pop("unchecked", 0)
+    explained = ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in reasons.most_common())
+    return ReviewedSubmission(
+        number=submission_number(first["submission"]),
+        contributor=first["contributor"],
+        paid_wei=int(first["paid_wei"] or 0),
+        **{state.value: states[state] for state in ItemState},
+        unchecked=unchecked,
+        reasons=first["rejection"] or explained,
+        is_dropped=first["drop_all"] is not None,
+        was_invited=first["invitation"] != "",
     )

@@ -1,0 +1,89 @@
+// Checking other people's recordings, and learning which of one's own were dropped. Only a host's page offers this.
+
+import { at, h, reporting, showText } from "../dom.js";
+import { postJson } from "../request.js";
+import { pollDelay } from "../traffic.js";
+import { pageAccount, signerOf } from "../wallet.js";
+import { t } from "../words.js";
+import { linkKey } from "./admission.js";
+import { stopPlaying } from "./audio.js";
+import { listEntry, parsePreviews, showCells } from "./items.js";
+import * as records from "./records.js";
+
+/** @import { Form } from "./form.js" */
+
+const POLLS_SKIPPED = 3; // a drop is less urgent than a submission's progress
+const REASONS = {
+  wrong_words: t("The words differ from the text"),
+  cut_off: t("It is cut off"),
+  hard_to_hear: t("It is too quiet or noisy"),
+  other: t("Something else is wrong"),
+};
+
+/** The section for listeners. It stays with the visitor's campaign after that has closed. */
+export class Listening {
+  #form;
+
+  /** @param {Form} form */
+  constructor(form) {
+    this.#form = form;
+  }
+
+  mount() {
+    const next = reporting("listen-status", () => this.#next());
+    at("listen").addEventListener("click", next);
+    this.#poll();
+  }
+
+  /** Send a request that the page's key has signed. The key of the visitor's link proves an unused invitation. */
+  async #ask(action, more = {}) {
+    const { chain, chosenNumber: campaign } = this.#form;
+    const account = pageAccount();
+    const redemption = await signerOf(chain, { account: account.address }).signRedemption(campaign, linkKey(campaign));
+    const text = JSON.stringify({ action, registry: chain.registry, campaign, redemption, ...more });
+    return postJson("/listening", { text, signature: await account.signMessage({ message: text }) });
+  }
+
+  async #poll() {
+    const isDue = !document.hidden && this.#form.chain?.has_listeners && this.#form.chosenNumber > 0;
+    if (isDue) await this.#showStatus().catch((error) => showText("listen-status", error.message));
+    setTimeout(() => this.#poll(), pollDelay() * (isDue ? POLLS_SKIPPED : 1));
+  }
+
+  async #showStatus() {
+    const { may_listen: mayListen, dropped } = await this.#ask("status");
+    const submitted = new Map((await records.all()).map((each) => [each.commitment, each.items]));
+    const entries = dropped.map(({ commitment, item, reason }) => {
+      const why = h("div", { class: "verdict bad" }, REASONS[reason]);
+      return listEntry(submitted.get(commitment)?.[item] ?? [], why); // another device may have recorded it
+    });
+    at("listening").hidden = !mayListen;
+    at("dropped").hidden = entries.length === 0;
+    at("dropped-clips").replaceChildren(...entries);
+  }
+
+  /** Show the next clip, after sending the `vote` on the current one, if there is one. */
+  async #next(vote) {
+    stopPlaying();
+    at("clip").replaceChildren();
+    at("listen").hidden = true;
+    try {
+      if (vote) await this.#ask("vote", vote);
+      const { ticket, cells } = await this.#ask("listen");
+      if (!ticket) return t("No recording needs your ear right now. Try again later.");
+      at("clip").replaceChildren(...showCells(parsePreviews(cells)), this.#choices(ticket));
+      return "";
+    } finally {
+      at("listen").hidden = at("clip").hasChildNodes();
+    }
+  }
+
+  #choices(ticket) {
+    const verdicts = { keep: t("It is right"), ...REASONS, skip: t("I cannot tell") };
+    const buttons = Object.entries(verdicts).map(([verdict, text]) => {
+      const click = reporting("listen-status", () => this.#next({ ticket, verdict }));
+      return h("button", { type: "button", class: "secondary", click }, text);
+    });
+    return h("div", { class: "row" }, buttons);
+  }
+}

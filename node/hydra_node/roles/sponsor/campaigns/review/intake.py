@@ -1,0 +1,195 @@
+"""Bring a ledger up to date with a campaign: its submissions, their checks, their payloads and the final scores.
+
+Each step adds only what is new, and can be repeated or interrupted at any point. A command and the background node may
+therefore run the same steps at once.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Sequence
+
+import msgspec
+
+from hydra_node.chain.bindings.events import Revealed, Revoked
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.events.store import EventStore
+from hydra_node.datasets import items
+from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy, Listener
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.checks import CheckedSubmission, fetch_checks
+from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
+from hydra_node.protocol.campaigns.invitations import invitations_used
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.quality import ClipMeasures, doubt_clips
+from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.jobs.registration import committee_peers
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ReviewStore
+from hydra_node.system.terminal import pluralize
+
+MIN_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 3.0, 60.0
+_PAUSE_FACTOR = 30
+"""A pause lasts this many times as long as the update before it, so that a long campaign takes little of a core."""
+_PINNED_TOGETHER = 64  # every pin is announced to peers again and again, so payloads share one
+
+_log = logging.getLogger(__name__)
+
+
+async def repeat_update(update: Callable[[], Awaitable[object]], is_over: Callable[[], object]) -> None:
+    """Run `update` with pauses until `is_over` returns a true value. A failure is logged, and the update is retried."""
+    while not is_over():
+        started = time.monotonic()
+        try:
+            await update()
+        except (HydraError, OSError) as error:
+            _log.warning("the review of a campaign is delayed: %s", error)
+            await asyncio.sleep(MAX_PAUSE_SECONDS)
+        else:
+            pause = _PAUSE_FACTOR * (time.monotonic() - started)
+            await asyncio.sleep(min(max(pause, MIN_PAUSE_SECONDS), MAX_PAUSE_SECONDS))
+
+
+def delivery_of(client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy) -> Delivery:
+    """Return the description of a campaign whose data this node stores."""
+    prompted = policy.prompts.columns if policy.prompts else ()
+    return Delivery(campaign, opening(client.history, campaign).sponsor, str(host.directory), policy.columns, prompted)
+
+
+async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, ledger: ReviewStore) -> None:
+    """Add a campaign's new submissions and withdrawals, and the checks that reachable validators have of them."""
+    campaign = delivery.campaign
+    await asyncio.to_thread(ledger.add_delivery, delivery)
+    unchecked = await asyncio.to_thread(add_submissions, ledger, client.history, campaign)
+    validators = await asyncio.to_thread(committee_peers, client, campaign)
+    async for checks in fetch_checks(host, validators.values(), campaign, unchecked):
+        await asyncio.to_thread(add_checks, ledger, checks)
+    await asyncio.to_thread(update_doubts, ledger, campaign)
+
+
+def add_submissions(ledger: ReviewStore, history: EventStore, campaign: int) -> list[int]:
+    """Add what the chain says about a campaign's submissions, and return the IDs of those that lack a check."""
+    revealed = history.find(Revealed, job_id=campaign)
+    withdrawn = {event.submission_id for event in history.find(Revoked, job_id=campaign)}
+    invited = {submission: event.invitation for submission, event in invitations_used(history, campaign).items()}
+    with ledger.writing() as database:
+        rows = database.execute("SELECT * FROM submissions WHERE campaign = ?", (campaign,))
+        known = {row["submission"]: row for row in rows}
+        for event in revealed:
+            submission = event.submission_id
+            row = known.get(submission)
+            # A host that restores a backup gives IDs to other submissions. The replacement deletes their review.
+            if row is None or (row["contributor"], row["payload"]) != (event.contributor, event.cid):
+                database.execute(
+                    """REPLACE INTO submissions (campaign, submission, contributor, invitation, payload)
+                    VALUES (?, ?, ?, ?, ?)""",
+                    (campaign, submission, event.contributor, invited.get(submission, ""), event.cid),
+                )
+                positions = ((campaign, submission, index) for index in range(event.item_count))
+                database.executemany("INSERT INTO items (campaign, submission, item) VALUES (?, ?, ?)", positions)
+        update = "UPDATE submissions SET is_withdrawn = 1 WHERE submission = ? AND NOT is_withdrawn"
+        database.executemany(update, zip(withdrawn))
+        query = "SELECT submission FROM submissions WHERE campaign = ? AND NOT is_checked AND NOT is_withdrawn"
+        return [row["submission"] for row in database.execute(query, (campaign,))]
+
+
+def add_checks(ledger: ReviewStore, checks: Sequence[CheckedSubmission]) -> None:
+    """Add a validator's checks of submissions that the ledger has."""
+    with ledger.writing() as database:
+        for check in checks:
+            database.execute(
+                """UPDATE submissions SET is_checked = 1,
+                rejection = CASE WHEN paid_wei IS NULL THEN ? ELSE rejection END WHERE submission = ?""",
+                (check.fault, check.id),
+            )
+            for index, item in enumerate(check.items):
+                database.execute(
+                    "UPDATE items SET advice = ?, anomaly = ?, clip = ? WHERE submission = ? AND item = ?",
+                    (item.reason, item.anomaly, item.clip and item.clip.to_json().decode(), check.id, index),
+                )
+
+
+def update_doubts(ledger: ReviewStore, campaign: int) -> None:
+    """Compute the doubt about all of a campaign's clips if one is new, since a doubt compares a clip with others."""
+    clips = "FROM reviewed WHERE campaign = ? AND clip NOT NULL AND NOT is_withdrawn"
+    if not ledger.read(f"SELECT 1 {clips} AND doubt IS NULL LIMIT 1", campaign):
+        return
+    rows = ledger.read(f"SELECT submission, item, contributor, clip {clips} ORDER BY submission, item", campaign)
+    measures = [msgspec.json.decode(row["clip"], type=ClipMeasures) for row in rows]
+    doubts = doubt_clips(measures, [row["contributor"] for row in rows])
+    ledger.write(
+        """UPDATE items SET doubt = ?1, fault = ?2
+        WHERE submission = ?3 AND item = ?4 AND (doubt, fault) IS NOT (?1, ?2)""",
+        [
+            (round(doubt.score, 4), doubt.fault, row["submission"], row["item"])
+            for doubt, row in zip(doubts, rows, strict=True)
+        ],
+    )
+
+
+def add_scores(ledger: ReviewStore, campaign: int, scores: Scores) -> None:
+    """Add a campaign's final scores. A submission or an item that they do not list is rejected."""
+    names = dict(enumerate(scores.reasons))
+    with ledger.writing() as database:
+        database.execute("UPDATE submissions SET paid_wei = '0' WHERE campaign = ?", (campaign,))
+        database.execute("UPDATE items SET score = 0, score_reason = '' WHERE campaign = ?", (campaign,))
+        for scored in scores.submissions:
+            update = "UPDATE submissions SET paid_wei = ?, rejection = ? WHERE submission = ?"
+            database.execute(update, (scored.amount_text, scored.fault, scored.id))
+            reasons = {index: names.get(code, "") for index, code in enumerate(scored.reasons)}
+            database.executemany(
+                "UPDATE items SET score = ?, score_reason = ? WHERE submission = ? AND item = ?",
+                [(score, reasons.get(index, ""), scored.id, index) for index, score in enumerate(scored.buckets)],
+            )
+
+
+async def store_payloads(
+    host: Host, delivery: Delivery, ledger: ReviewStore, report: Listener, *, is_final: bool
+) -> None:
+    """Download and pin the submissions with accepted items, one at a time, except for withdrawn ones.
+
+    Raises:
+        HydraError: The scores are final, and a payload is unavailable. Before that, the payload is left for later.
+    """
+    missing = await asyncio.to_thread(_missing_payloads, host, ledger, delivery.campaign)
+    timeout = None if is_final else FETCH_TIMEOUT
+    for start in range(0, len(missing), _PINNED_TOGETHER):
+        report(Busy(f"downloading: {pluralize(len(missing) - start, 'submission')} left"))
+        stored = {}
+        for each in missing[start : start + _PINNED_TOGETHER]:
+            try:
+                stored[each] = await asyncio.to_thread(_download, host, delivery, ledger, each, timeout)
+            except HydraError as error:
+                if is_final:
+                    raise
+                _log.info("submission %d is not stored yet: %s", each, error)
+        if stored:
+            await asyncio.to_thread(host.ipfs.put_node, [*stored.values()])
+            update = "UPDATE submissions SET is_stored = 1 WHERE submission = ?"
+            await asyncio.to_thread(ledger.write, update, zip(stored))
+
+
+def _missing_payloads(host: Host, ledger: ReviewStore, campaign: int) -> list[int]:
+    """Return the IDs of the submissions to download. The ledger may have been filled from another data directory."""
+    query = """SELECT DISTINCT submission, payload, is_stored FROM reviewed
+        WHERE campaign = ? AND state != 'rejected' AND NOT is_withdrawn"""
+    rows = ledger.read(query, campaign)
+    return [each for each, payload, is_stored in rows if not (is_stored and host.store.has(Cid.parse(payload)))]
+
+
+def _download(host: Host, delivery: Delivery, ledger: ReviewStore, submission: int, timeout: float | None) -> Cid:
+    """Fetch a payload and return its CID. Its accepted items are checked, since a single validator may have lied."""
+    rows = ledger.read("SELECT payload, state FROM reviewed WHERE submission = ? ORDER BY item", submission)
+    payload = Cid.parse(rows[0]["payload"])
+    limit = items.payload_limit(items.max_bytes(delivery.columns), len(rows))
+    found = items.unpack(host.ipfs.cat(payload, limit, timeout=timeout))
+    if len(found) != len(rows):
+        raise MalformedSubmissionError(f"submission {submission} has {len(found)} items", expected=str(len(rows)))
+    items.check(
+        delivery.columns, [item for item, row in zip(found, rows, strict=True) if row["state"] != ItemState.REJECTED]
+    )
+    return payload

@@ -1,0 +1,110 @@
+"""Which clip a listener hears next, and what the listener's vote does.
+
+A listener is an invitation, and holds at most one clip at a time. The clip comes with a random *ticket* in place of its
+position, because the chain would tell who recorded a position. A vote must show that ticket, and uses it up.
+
+Listeners hear the doubted clips first. They hear the rest in an order that is random but the same for all, so the share
+of the rest that gets its two votes is a random sample, however much or little people listen.
+"""
+
+import secrets
+import sqlite3
+import time
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.campaigns.review.ledger import AGREEING_VOTES, UNDECIDED, ItemVerdict, ReviewStore
+
+DOUBTFUL = 0.5
+"""The doubt from which a clip is heard before the others."""
+RANDOM_EVERY = 4
+"""Every so many clips of a listener come from the random order, so that the sample grows even while doubts remain."""
+RESERVED_SECONDS = 300
+"""How long an assignment keeps further listeners from a clip whose votes it would complete."""
+_BY_DOUBT, _BY_LOT = f"AND doubt >= {DOUBTFUL} ORDER BY doubt DESC", "ORDER BY lot"
+_NEXT_CLIP = f"""SELECT submission, item, payload FROM items CROSS JOIN submissions USING (campaign, submission)
+WHERE campaign = :campaign AND {UNDECIDED} AND NOT is_withdrawn
+AND contributor != :account AND invitation != :invitation
+AND NOT EXISTS (SELECT 1 FROM votes WHERE (submission, item, listener) = (items.submission, items.item, :invitation))
+AND {AGREEING_VOTES} > max(votes_for, votes_against) + (SELECT count(*) FROM votes
+    WHERE (submission, item) = (items.submission, items.item) AND verdict IS NULL AND assigned_at > :reserved_since)"""
+_OF_ITEM = "FROM votes WHERE (submission, item) = (items.submission, items.item)"
+_TALLY = f"""UPDATE items SET votes_for = (SELECT count(*) {_OF_ITEM} AND verdict = 'keep'),
+    votes_against = (SELECT count(*) {_OF_ITEM} AND verdict NOT IN ('keep', 'skip')),
+    heard = (SELECT verdict {_OF_ITEM} AND verdict NOT IN ('keep', 'skip') ORDER BY verdict = 'other', verdict)
+WHERE submission = ?"""
+
+
+class ClipListener(NamedTuple):
+    """A person who listens in a `campaign`: the key of the person's `invitation`, and the `account` that asks."""
+
+    campaign: int
+    invitation: str
+    account: str
+
+
+class AssignedClip(NamedTuple):
+    """The `item` with this index in a `payload`, and the `ticket` with which its listener can vote on it."""
+
+    ticket: str
+    payload: str
+    item: int
+
+
+def assign_clip(ledger: ReviewStore, listener: ClipListener) -> AssignedClip | None:
+    """Give a listener another person's clip, in place of any that it holds. Return None if no clip needs its vote."""
+    now = time.time()
+    own = (listener.campaign, listener.invitation)
+    with ledger.writing() as database:
+        database.execute("DELETE FROM votes WHERE campaign = ? AND listener = ? AND verdict IS NULL", own)
+        [heard] = database.execute("SELECT count(*) FROM votes WHERE campaign = ? AND listener = ?", own).fetchone()
+        is_random_turn = (heard + 1) % RANDOM_EVERY == 0
+        values = listener._asdict() | {"reserved_since": now - RESERVED_SECONDS}
+        for order in [_BY_LOT] if is_random_turn else [_BY_DOUBT, _BY_LOT]:
+            if clip := database.execute(f"{_NEXT_CLIP} {order} LIMIT 1", values).fetchone():
+                ticket = secrets.token_hex(16)
+                columns = "campaign, listener, submission, item, ticket, assigned_at"
+                row = (*own, clip["submission"], clip["item"], ticket, now)
+                database.execute(f"INSERT INTO votes ({columns}) VALUES (?, ?, ?, ?, ?, ?)", row)
+                return AssignedClip(ticket, clip["payload"], clip["item"])
+    return None
+
+
+def cast_vote(ledger: ReviewStore, listener: ClipListener, ticket: str, verdict: ItemVerdict) -> None:
+    """Record a vote on the clip that a listener holds. If the clip has been decided meanwhile, the vote is a skip.
+
+    Raises:
+        HydraError: The ticket is not that of the listener's current clip.
+    """
+    with ledger.writing() as database:
+        held = database.execute(
+            f"""SELECT submission, {UNDECIDED} AS is_undecided FROM votes JOIN items USING (campaign, submission, item)
+            WHERE campaign = ? AND listener = ? AND ticket = ? AND verdict IS NULL""",
+            (listener.campaign, listener.invitation, ticket),
+        ).fetchone()
+        if held is None:
+            raise HydraError("this recording is not waiting for your answer", remedy="ask for the next one")
+        database.execute(
+            "UPDATE votes SET verdict = ? WHERE submission = ? AND ticket = ?",
+            (verdict if held["is_undecided"] else ItemVerdict.SKIP, held["submission"], ticket),
+        )
+        count_votes(database, [held["submission"]])
+
+
+def discard_votes(ledger: ReviewStore, campaign: int, invitation: str) -> None:
+    """Delete all votes of the listener with this invitation. The clips that they have decided are heard again."""
+    own = (campaign, invitation)
+    with ledger.writing() as database:
+        rows = database.execute("SELECT submission FROM votes WHERE campaign = ? AND listener = ?", own).fetchall()
+        database.execute("DELETE FROM votes WHERE campaign = ? AND listener = ?", own)
+        count_votes(database, {row["submission"] for row in rows})
+
+
+def count_votes(database: sqlite3.Connection, submissions: Iterable[int]) -> None:
+    """Tally the submissions whose votes this transaction has changed, and mark them for the `exchange`."""
+    for submission in submissions:
+        database.execute(_TALLY, (submission,))
+        # The time keeps the marks growing even if the ledger is lost, and the maximum even if the clock is set back.
+        mark = "max(?, (SELECT max(voted_at) + 1 FROM submissions))"
+        database.execute(f"UPDATE submissions SET voted_at = {mark} WHERE submission = ?", (time.time_ns(), submission))

@@ -1,0 +1,319 @@
+"""Listeners on a host's page: who hears what, what votes decide, and how they travel to the sponsor."""
+
+import contextlib
+import json
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import msgspec
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+from eth_account import Account
+from eth_account.messages import encode_defunct, encode_typed_data
+
+from hydra_node.chain.bindings.events import Committed, InvitationRevoked, Invited, JobOpened, Revoked
+from hydra_node.datasets import items
+from hydra_node.errors import HydraError
+from hydra_node.gateway.data import listening
+from hydra_node.p2p.admission import MemberEntry
+from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.campaigns import invitations
+from hydra_node.roles.contributor.admission import redemption_message
+from hydra_node.roles.sponsor.campaigns.review import exchange, intake, votes
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from tests.support.events import FakeHistory
+from tests.support.reviews import account, deliver, select, write_recordings
+
+FIRST, SECOND = 2**32 + 1, 2**32 + 2
+REGISTRY = account(99)
+MEMBERS = {
+    "page": MemberEntry("0xPage", is_host=True),
+    "sponsor": MemberEntry("0xMe"),
+    "other sponsor": MemberEntry("0xOther"),
+}
+
+
+@dataclass
+class Campaign:
+    """An open campaign, with the page's ledger and the sponsor's. Person 1 has recorded one clip, and person 2 four."""
+
+    history: Any
+    delivery: Delivery
+    page: ReviewStore
+    sponsor: ReviewStore
+
+    def assign(self, person: int) -> votes.AssignedClip | None:
+        return votes.assign_clip(self.page, listener(person))
+
+    def vote(self, person: int, verdict: str) -> None:
+        clip = self.assign(person)
+        assert clip is not None
+        votes.cast_vote(self.page, listener(person), clip.ticket, ItemVerdict(verdict))
+
+    def state(self, ledger: ReviewStore) -> tuple[str, str]:
+        """Return the state of the doubted clip and the reason."""
+        [item] = Review(self.delivery, ledger).items(1)
+        return item.state, item.reason
+
+    async def connect(self) -> Callable[..., Any]:
+        """Start the page's side of the exchange. Return a function that makes a member's node, which finds `peer`."""
+        admission = Mock(entry_of=MEMBERS.get)
+        page = Mock(node=Mock(admission=admission, subnet=lambda _: "subnet"), exchange=AsyncMock())
+        await exchange.serve_votes(page, self.history, self.page)
+        respond = page.node.handle.call_args.args[1]
+
+        def node_of(member: str, peer: str = "page") -> Any:
+            async def request(_peer: str, _protocol: str, body: bytes, payload: bytes) -> Message:
+                try:
+                    return await respond(member, Message(body, payload))
+                except HydraError as error:
+                    raise PeerError(str(error)) from error
+
+            node = Mock(admission=admission, request=AsyncMock(side_effect=request))
+            return Mock(node=node, exchange=Mock(providers=AsyncMock(return_value=[peer])))
+
+        return node_of
+
+
+def listener(person: int) -> votes.ClipListener:
+    return votes.ClipListener(1, account(person), account(person))
+
+
+@pytest.fixture(scope="module")
+def clips(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return write_recordings(tmp_path_factory.mktemp("listening") / "clips")
+
+
+@pytest.fixture
+def campaign(tmp_path: Path, clips: Path) -> Campaign:
+    history = FakeHistory()
+    history.emit(JobOpened, job_id=1, sponsor="0xMe")
+    history.emit(JobOpened, job_id=2, sponsor="0xOther")
+    page, sponsor = ReviewStore(tmp_path / "page"), ReviewStore(tmp_path / "sponsor")
+    delivery = deliver(page, clips, ".", "...x", history=history, is_open=True)
+    deliver(sponsor, clips, ".", "...x", is_open=True)
+    page.write("UPDATE items SET doubt = CASE submission WHEN ? THEN 0.9 ELSE 0 END", [(FIRST,)])
+    return Campaign(history, delivery, page, sponsor)
+
+
+def heard_by(campaign: Campaign, who: votes.ClipListener) -> list[tuple[int, int]]:
+    """Skip through all clips, and return the number of the submission and the index of each."""
+    payloads = dict(map(tuple, campaign.page.read("SELECT payload, submission FROM submissions")))
+    heard = []
+    while clip := votes.assign_clip(campaign.page, who):
+        heard.append((payloads[clip.payload] % 2**32, clip.item))
+        votes.cast_vote(campaign.page, who, clip.ticket, ItemVerdict.SKIP)
+    return heard
+
+
+def test_doubted_clips_come_first_and_nobody_hears_their_own_or_one_twice(campaign: Campaign) -> None:
+    first, *rest = heard_by(campaign, listener(3))
+    assert first == (1, 0) and sorted(rest) == [(2, 0), (2, 1), (2, 2)]
+    assert heard_by(campaign, listener(1)) == rest
+    assert heard_by(campaign, listener(2)._replace(account="a new key")) == [(1, 0)]
+    assert heard_by(campaign, listener(2)._replace(invitation="a second link")) == [(1, 0)]
+
+
+def test_a_random_share_is_heard_even_while_doubts_remain(tmp_path: Path, clips: Path, campaign: Campaign) -> None:
+    campaign.page = ReviewStore(tmp_path / "larger")
+    deliver(campaign.page, clips, "." * 8, ".", is_open=True)
+    campaign.page.write("UPDATE items SET doubt = (submission = ?1), lot = (submission = ?1)", [(FIRST,)])
+    assert heard_by(campaign, listener(3)).index((2, 0)) == votes.RANDOM_EVERY - 1
+
+
+def test_a_withdrawn_clip_is_played_to_nobody(campaign: Campaign) -> None:
+    campaign.history.emit(Revoked, job_id=1, submission_id=SECOND)
+    intake.add_submissions(campaign.page, campaign.history, 1)
+    assert heard_by(campaign, listener(3)) == [(1, 0)]
+
+
+@pytest.mark.parametrize(
+    ("verdicts", "state", "result"),
+    [
+        ("cut_off", ("kept", ""), "unchecked"),
+        ("cut_off skip keep", ("kept", ""), "unchecked"),
+        ("other keep wrong_words", ("dropped", "wrong words"), "unchecked"),
+        ("keep cut_off keep", ("kept", ""), "confirmed"),
+    ],
+)
+def test_two_agreeing_votes_decide(campaign: Campaign, verdicts: str, state: tuple[str, str], result: str) -> None:
+    for person, verdict in enumerate(verdicts.split(), 3):
+        campaign.vote(person, verdict)
+    assert campaign.state(campaign.page) == state
+    assert Review(campaign.delivery, campaign.page).items(1)[0].check.result == result
+    assert ((1, 0) in heard_by(campaign, listener(9))) == (state[0] == "kept" and result == "unchecked")
+
+
+def test_a_ticket_serves_its_listener_once(campaign: Campaign) -> None:
+    replaced, clip = campaign.assign(3), campaign.assign(3)
+    assert replaced and clip
+    for person, ticket in [(4, clip.ticket), (3, replaced.ticket), (3, "")]:
+        with pytest.raises(HydraError, match="not waiting for your answer"):
+            votes.cast_vote(campaign.page, listener(person), ticket, ItemVerdict.OTHER)
+    votes.cast_vote(campaign.page, listener(3), clip.ticket, ItemVerdict.OTHER)
+    with pytest.raises(HydraError, match="not waiting for your answer"):
+        votes.cast_vote(campaign.page, listener(3), clip.ticket, ItemVerdict.OTHER)
+    assert campaign.state(campaign.page) == ("kept", "")
+
+
+def test_silent_listeners_hold_a_clip_briefly_and_cannot_overturn_it(
+    campaign: Campaign, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    held = {person: campaign.assign(person) for person in (3, 4)}
+    assert (1, 0) not in heard_by(campaign, listener(5))
+    monkeypatch.setattr(votes, "RESERVED_SECONDS", -1)
+    campaign.vote(6, "keep")
+    campaign.vote(7, "keep")
+    for person, clip in held.items():
+        assert clip is not None
+        votes.cast_vote(campaign.page, listener(person), clip.ticket, ItemVerdict.OTHER)
+    assert campaign.state(campaign.page) == ("kept", "")
+
+
+async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign) -> None:
+    node = (await campaign.connect())("sponsor")
+    review = Review(campaign.delivery, campaign.sponsor)
+
+    async def states() -> tuple[str, str]:
+        assert await exchange.exchange_votes(node, campaign.sponsor, 1)
+        assert campaign.state(campaign.page)[0] == campaign.state(campaign.sponsor)[0]
+        return campaign.state(campaign.page)
+
+    campaign.vote(2, "wrong_words")
+    campaign.vote(3, "wrong_words")
+    assert await states() == ("dropped", "wrong words")
+    assert select(campaign.delivery, campaign.sponsor)[1] == {"dropped by listeners": 1}
+    people = [(each.submitted, each.kept, each.kept_seconds, each.votes) for each in review.people()]
+    assert people == [(1, 0, 0, 0), (4, 3, 3, 1), (0, 0, 0, 1)]
+
+    review.correct(1, 0, "What was said.")
+    assert await states() == ("kept", "")
+    assert select(campaign.delivery, campaign.sponsor)[0].entries[0].checks[0].votes_against == 2
+    review.correct(1, 0, "Sentence number 0.")
+    assert await states() == ("dropped", "wrong words")
+    review.drop(1, reason="cut_off")
+    assert await states() == ("dropped", "cut off")
+    review.restore(1)
+    votes.discard_votes(campaign.page, 1, account(3))
+    assert await states() == ("kept", "")
+
+
+async def test_votes_wait_for_a_sponsor_that_lags_behind(campaign: Campaign, tmp_path: Path) -> None:
+    node = (await campaign.connect())("sponsor")
+    campaign.vote(2, "keep")
+    lagging = ReviewStore(tmp_path / "lagging")
+    lagging.add_delivery(campaign.delivery)
+    await exchange.exchange_votes(node, lagging, 1)
+    intake.add_submissions(lagging, campaign.history, 1)
+    await exchange.exchange_votes(node, lagging, 1)
+    assert len(lagging.read("SELECT 1 FROM items WHERE votes_for")) == 1
+
+
+async def test_another_member_can_be_neither_the_sponsor_nor_the_page(campaign: Campaign) -> None:
+    node_of = await campaign.connect()
+    Review(campaign.delivery, campaign.sponsor).drop(2)
+    campaign.vote(3, "other")
+    campaign.vote(4, "other")
+
+    impostor = node_of("other sponsor")
+    assert not await exchange.exchange_votes(impostor, campaign.sponsor, 1)
+    foreign = msgspec.msgpack.encode([("other", SECOND, 0)])
+    await impostor.node.request("page", exchange.PROTOCOL, msgspec.msgpack.encode((2, 0)), foreign)
+
+    deceived = node_of("sponsor", peer="other sponsor")
+    assert not await exchange.exchange_votes(deceived, campaign.sponsor, 1)
+    assert not any(call.args[3] for call in deceived.node.request.await_args_list)
+    assert campaign.state(campaign.sponsor) == ("kept", "")
+    assert Review(campaign.delivery, campaign.page).submission(2).dropped == 0
+
+
+@dataclass
+class Page:
+    campaign: Campaign
+    api: listening.ListeningApi
+    http: Any
+    client: Any
+
+    async def ask(self, key: Any, action: str, *, link: Any = None, **more: Any) -> dict[str, Any]:
+        """Send a request as the page's script does. A refusal is returned as its `error`."""
+        fields = {"action": action, "registry": REGISTRY, "campaign": 1}
+        if link:
+            message = encode_typed_data(full_message=redemption_message(self.client, 1, key.address))
+            fields["redemption"] = link.sign_message(message).signature.to_0x_hex()
+        text = json.dumps(fields | more)
+        signature = key.sign_message(encode_defunct(text=text)).signature.to_0x_hex()
+        return await (await self.http.post("/listening", json={"text": text, "signature": signature})).json()
+
+    def invite(self, *, is_link: bool = False) -> Any:
+        key = Account.create()
+        self.campaign.history.emit(Invited, job_id=1, invitation=key.address, max_items=5, is_link=is_link)
+        return key
+
+
+@pytest.fixture
+async def page(campaign: Campaign, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Page]:
+    @web.middleware
+    async def explain(request: web.Request, handler: Any) -> Any:
+        with contextlib.suppress(HydraError):
+            return await handler(request)
+        return web.json_response({"error": True})
+
+    monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
+    monkeypatch.setattr(invitations, "has_place", lambda *_: True)
+    client = Mock(history=campaign.history, submissions=Mock(address=REGISTRY), deployment=Mock(chain_id=1))
+    host = Mock(ipfs=Mock(cat=lambda cid, *_, **__: items.pack(campaign.delivery.read(str(cid)))))
+    api = listening.ListeningApi(host, client, campaign.page)
+    application = web.Application(middlewares=[explain])
+    application.add_routes(api.routes())
+    async with TestClient(TestServer(application)) as http:
+        yield Page(campaign, api, http, client)
+
+
+async def test_only_the_invited_hear_a_clip_and_learn_no_name(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    invited, stranger = page.invite(), Account.create()
+    clip = await page.ask(invited, "listen")
+    assert clip.keys() == {"ticket", "cells"} and "Sentence number 0." in str(clip) and "coast" not in str(clip)
+    assert await page.ask(stranger, "status") == {"may_listen": False, "dropped": []}
+    assert "error" in await page.ask(stranger, "listen")
+    assert "error" in await page.ask(stranger, "listen", link=Account.create())
+    assert "error" in await page.ask(invited, "listen", registry=account(98))
+    assert "error" in await page.ask(invited, "listen", campaign=2)
+    assert "error" in await page.ask(page.invite(), "vote", ticket=clip["ticket"], verdict="other")
+    monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=1))
+    assert "error" in await page.ask(invited, "listen")
+
+
+async def test_one_link_is_one_vote_which_goes_with_the_link(page: Page) -> None:
+    link, history = page.invite(is_link=True), page.campaign.history
+    for _ in range(2):
+        key = Account.create()
+        clip = await page.ask(key, "listen", link=link)
+        assert await page.ask(key, "vote", link=link, ticket=clip["ticket"], verdict="other") == {}
+    assert page.campaign.state(page.campaign.page) == ("kept", "")
+
+    page.campaign.vote(3, "other")
+    assert page.campaign.state(page.campaign.page) == ("dropped", "other")
+    history.emit(InvitationRevoked, job_id=1, invitation=link.address)
+    page.api._discard_uninvited(1)
+    assert page.campaign.state(page.campaign.page) == ("kept", "")
+    assert "error" in await page.ask(key, "listen", link=link)
+
+
+async def test_a_used_link_serves_only_its_account_which_alone_learns_of_its_drops(page: Page) -> None:
+    link, speaker, thief = page.invite(is_link=True), Account.create(), Account.create()
+    fields = {"job_id": 1, "submission_id": 9, "item_count": 1}
+    page.campaign.history.emit(Committed, **fields, contributor=speaker.address, invitation=link.address)
+    page.campaign.page.write("UPDATE submissions SET contributor = ? WHERE submission = ?", [(speaker.address, FIRST)])
+    page.campaign.vote(3, "cut_off")
+    page.campaign.vote(4, "cut_off")
+    dropped = [{"commitment": "0x01", "item": 0, "reason": "cut_off"}]
+    assert await page.ask(speaker, "status") == {"may_listen": True, "dropped": dropped}
+    assert await page.ask(thief, "status", link=link) == {"may_listen": False, "dropped": []}
