@@ -107,6 +107,9 @@ def test_a_link_serves_one_phone_up_to_its_cap(world: World) -> None:
 
         page.get_by_label("Texts, one per line").fill("\n".join(f"Can it come in {n} days?" for n in range(14)))
         page.get_by_role("button", name="Add texts").tap()
+        shows(page, "#add-status", "Choose a label first")
+        page.get_by_label("Label of what you add next").select_option(label="delivery")
+        page.get_by_role("button", name="Add texts").tap()
         shows(page, "#add-status", "at most 13 items")
         page.get_by_label(CONSENT).check()
         page.get_by_role("button", name="Submit").tap()
