@@ -145,7 +145,7 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     await asyncio.to_thread(host.store.mark_public, cid)
-    text = f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference"
+    text = f"dataset {cid}: {pluralize(len(manifest), 'item')}" + (" and the reference" if manifest.reference else "")
     if scores is None:
         text += (
             f"; campaign {campaign} is still open, so these are only the items that are checked and accepted so far, "

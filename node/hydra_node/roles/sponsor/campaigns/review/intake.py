@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from hydra_node.chain.bindings.events import Revealed, Revoked
+from hydra_node.chain.addresses import ZERO_ADDRESS
+from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.events.store import EventStore
@@ -23,7 +24,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.checks import CheckedSubmission, fetch_checks
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.quality import ClipMeasures, doubt_clips
 from hydra_node.protocol.campaigns.scores import Scores
@@ -75,7 +75,6 @@ def add_submissions(ledger: ReviewStore, history: EventStore, campaign: int) -> 
     """Add what the chain says about a campaign's submissions, and return the IDs of those that lack a check."""
     revealed = history.find(Revealed, job_id=campaign)
     withdrawn = {event.submission_id for event in history.find(Revoked, job_id=campaign)}
-    invited = {submission: event.invitation for submission, event in invitations_used(history, campaign).items()}
     with ledger.writing() as database:
         rows = database.execute("SELECT * FROM submissions WHERE campaign = ?", (campaign,))
         known = {row["submission"]: row for row in rows}
@@ -84,10 +83,12 @@ def add_submissions(ledger: ReviewStore, history: EventStore, campaign: int) -> 
             row = known.get(submission)
             # A host that restores a backup gives IDs to other submissions. The replacement deletes their review.
             if row is None or (row["contributor"], row["payload"]) != (event.contributor, event.cid):
+                commit = history.latest(Committed, submission_id=submission)
+                invitation = commit.invitation if commit and commit.invitation != ZERO_ADDRESS else ""
                 database.execute(
                     """REPLACE INTO submissions (campaign, submission, contributor, invitation, payload)
                     VALUES (?, ?, ?, ?, ?)""",
-                    (campaign, submission, event.contributor, invited.get(submission, ""), event.cid),
+                    (campaign, submission, event.contributor, invitation, event.cid),
                 )
                 positions = ((campaign, submission, index) for index in range(event.item_count))
                 database.executemany("INSERT INTO items (campaign, submission, item) VALUES (?, ?, ?)", positions)
