@@ -141,10 +141,8 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
             await stack.enter_async_context(relayer.running())
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
             has_listeners = admits is not None and chain.rpc.host_key is not None
-            routes: list[AbstractRouteDef] = [
-                *DataApi(relayer, has_listeners=has_listeners).routes(),
-                *compute.routes(),
-            ]
+            data = DataApi(relayer, has_listeners=has_listeners)
+            routes: list[AbstractRouteDef] = [*data.routes(), *compute.routes()]
             if has_listeners:
                 listening = ListeningApi(host, chain, ReviewStore.of(node.folder, chain))
                 await stack.enter_async_context(in_background(listening.run()))

@@ -12,7 +12,6 @@ import * as records from "./records.js";
 
 /** @import { Form } from "./form.js" */
 
-const POLLS_SKIPPED = 3; // a drop is less urgent than a submission's progress
 const REASONS = {
   wrong_words: t("The words differ from the text"),
   cut_off: t("It is cut off"),
@@ -47,7 +46,7 @@ export class Listening {
   async #poll() {
     const isDue = !document.hidden && this.#form.chain?.has_listeners && this.#form.chosenNumber > 0;
     if (isDue) await this.#showStatus().catch((error) => showText("listen-status", error.message));
-    setTimeout(() => this.#poll(), pollDelay() * (isDue ? POLLS_SKIPPED : 1));
+    setTimeout(() => this.#poll(), pollDelay() * (isDue ? 3 : 1)); // a drop is less urgent than a submission's progress
   }
 
   async #showStatus() {

@@ -1,7 +1,6 @@
 """Follow a campaign: keep its review up to date, build a dataset from what it has accepted, and collect its refund."""
 
 import asyncio
-import logging
 from functools import partial
 from typing import NamedTuple
 
@@ -37,8 +36,6 @@ from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
-
-_log = logging.getLogger(__name__)
 
 
 class CampaignFailedError(HydraError):
@@ -87,7 +84,7 @@ async def snapshot(session: Session, report: Listener, number: int) -> Cid:
 
 async def keep_review_current(client: ChainClient, host: Host, campaign: int, config: Config) -> None:
     """Add new submissions, checks and votes to a sponsor's review, until the campaign has ended."""
-    update = partial(_receive, client, host, campaign, config, partial(_log.debug, "job %d: %s", campaign))
+    update = partial(_receive, client, host, campaign, config, lambda _event: None)  # commands report all of it again
     await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(client.history, campaign).ended_at)
 
 
@@ -171,11 +168,8 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
     result = final_result(client.history, campaign) if has_ended else None
     if has_ended and result is None:
         raise _failure(client, campaign, lifecycle.end_reason(client.history, campaign))
-    what = f"the data of campaign {campaign}"
-    with fetching_result(client.history, campaign, what):
-        policy = await asyncio.to_thread(
-            download_policy, host.ipfs, *policy_source(client.history, campaign), timeout=None
-        )
+    source = policy_source(client.history, campaign)
+    policy = await asyncio.to_thread(download_policy, host.ipfs, *source, timeout=None)
     delivery = intake.delivery_of(client, host, campaign, policy)
     ledger = await asyncio.to_thread(ReviewStore.of, config.home, client)
     await intake.receive_checks(client, host, delivery, ledger)
@@ -187,7 +181,7 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
         report(Notice(text, job=campaign))
 
     scores = None
-    with fetching_result(client.history, campaign, what):
+    with fetching_result(client.history, campaign, f"the data of campaign {campaign}"):
         if result:
             scores = await asyncio.to_thread(_store_result, host, campaign, result)
             await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)

@@ -12,7 +12,7 @@ the page knows. If that differs from the sponsor's, the next request carries all
 import asyncio
 import hashlib
 import logging
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -37,14 +37,10 @@ _SUBMISSIONS_AT_ONCE = 512
 _Integer = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 _Request = tuple[_Integer, _Integer]  # the campaign, and the mark up to which the sponsor has its votes
 _Decision = tuple[ItemVerdict | None, _Integer, _Integer]  # the verdict, the submission and the item
+_Vote = tuple[_Integer, str, ItemVerdict]  # the item, the listener and the verdict
+_Voted = tuple[_Integer, _Integer, list[_Vote]]  # the submission, its mark and all of its votes
 
 _log = logging.getLogger(__name__)
-
-
-class _Voted(NamedTuple):
-    submission: _Integer
-    mark: _Integer
-    votes: list[tuple[_Integer, str, ItemVerdict]]  # the item, the listener and the verdict
 
 
 async def serve_votes(host: Host, history: EventStore, ledger: ReviewStore) -> None:
@@ -116,7 +112,7 @@ def _read_votes(ledger: ReviewStore, campaign: int, since: int) -> list[_Voted]:
         WHERE submission = submissions.submission AND verdict != 'skip')
         FROM submissions WHERE campaign = ? AND voted_at > ? ORDER BY voted_at LIMIT ?"""
     rows = ledger.read(query, campaign, since, _SUBMISSIONS_AT_ONCE)
-    return [_Voted(submission, mark, msgspec.json.decode(votes)) for submission, mark, votes in rows]
+    return [(submission, mark, msgspec.json.decode(votes)) for submission, mark, votes in rows]
 
 
 def _add_votes(ledger: ReviewStore, campaign: int, reply: Message) -> bool:

@@ -85,11 +85,9 @@ def add_submissions(ledger: ReviewStore, history: EventStore, campaign: int) -> 
             if row is None or (row["contributor"], row["payload"]) != (event.contributor, event.cid):
                 commit = history.latest(Committed, submission_id=submission)
                 invitation = commit.invitation if commit and commit.invitation != ZERO_ADDRESS else ""
-                database.execute(
-                    """REPLACE INTO submissions (campaign, submission, contributor, invitation, payload)
-                    VALUES (?, ?, ?, ?, ?)""",
-                    (campaign, submission, event.contributor, invitation, event.cid),
-                )
+                columns = "campaign, submission, contributor, invitation, payload"
+                values = (campaign, submission, event.contributor, invitation, event.cid)
+                database.execute(f"REPLACE INTO submissions ({columns}) VALUES (?, ?, ?, ?, ?)", values)
                 positions = ((campaign, submission, index) for index in range(event.item_count))
                 database.executemany("INSERT INTO items (campaign, submission, item) VALUES (?, ?, ?)", positions)
         update = "UPDATE submissions SET is_withdrawn = 1 WHERE submission = ? AND NOT is_withdrawn"
@@ -102,16 +100,13 @@ def add_checks(ledger: ReviewStore, checks: Sequence[CheckedSubmission]) -> None
     """Add a validator's checks of submissions that the ledger has."""
     with ledger.writing() as database:
         for check in checks:
-            database.execute(
-                """UPDATE submissions SET is_checked = 1,
-                rejection = CASE WHEN paid_wei IS NULL THEN ? ELSE rejection END WHERE submission = ?""",
-                (check.fault, check.id),
-            )
+            database.execute("UPDATE submissions SET is_checked = 1 WHERE submission = ?", (check.id,))
+            update = "UPDATE submissions SET rejection = ? WHERE submission = ? AND paid_wei IS NULL"
+            database.execute(update, (check.fault, check.id))
             for index, item in enumerate(check.items):
-                database.execute(
-                    "UPDATE items SET advice = ?, anomaly = ?, clip = ? WHERE submission = ? AND item = ?",
-                    (item.reason, item.anomaly, item.clip and item.clip.to_json().decode(), check.id, index),
-                )
+                clip = item.clip.to_json().decode() if item.clip else None
+                update = "UPDATE items SET advice = ?, anomaly = ?, clip = ? WHERE submission = ? AND item = ?"
+                database.execute(update, (item.reason, item.anomaly, clip, check.id, index))
 
 
 def update_doubts(ledger: ReviewStore, campaign: int) -> None:
@@ -122,14 +117,9 @@ def update_doubts(ledger: ReviewStore, campaign: int) -> None:
     rows = ledger.read(f"SELECT submission, item, contributor, clip {clips} ORDER BY submission, item", campaign)
     measures = [msgspec.json.decode(row["clip"], type=ClipMeasures) for row in rows]
     doubts = doubt_clips(measures, [row["contributor"] for row in rows])
-    ledger.write(
-        """UPDATE items SET doubt = ?1, fault = ?2
-        WHERE submission = ?3 AND item = ?4 AND (doubt, fault) IS NOT (?1, ?2)""",
-        [
-            (round(doubt.score, 4), doubt.fault, row["submission"], row["item"])
-            for doubt, row in zip(doubts, rows, strict=True)
-        ],
-    )
+    update = "UPDATE items SET (doubt, fault) = (?3, ?4) WHERE submission = ?1 AND item = ?2"
+    changes = [(*row[:2], round(doubt.score, 4), doubt.fault) for row, doubt in zip(rows, doubts, strict=True)]
+    ledger.write(f"{update} AND (doubt, fault) IS NOT (?3, ?4)", changes)  # most doubts stay as they are
 
 
 def add_scores(ledger: ReviewStore, campaign: int, scores: Scores) -> None:
@@ -142,10 +132,8 @@ def add_scores(ledger: ReviewStore, campaign: int, scores: Scores) -> None:
             update = "UPDATE submissions SET paid_wei = ?, rejection = ? WHERE submission = ?"
             database.execute(update, (scored.amount_text, scored.fault, scored.id))
             reasons = {index: names.get(code, "") for index, code in enumerate(scored.reasons)}
-            database.executemany(
-                "UPDATE items SET score = ?, score_reason = ? WHERE submission = ? AND item = ?",
-                [(score, reasons.get(index, ""), scored.id, index) for index, score in enumerate(scored.buckets)],
-            )
+            rows = [(score, reasons.get(index, ""), scored.id, index) for index, score in enumerate(scored.buckets)]
+            database.executemany("UPDATE items SET score = ?, score_reason = ? WHERE submission = ? AND item = ?", rows)
 
 
 async def store_payloads(
@@ -190,7 +178,6 @@ def _download(host: Host, delivery: Delivery, ledger: ReviewStore, submission: i
     found = items.unpack(host.ipfs.cat(payload, limit, timeout=timeout))
     if len(found) != len(rows):
         raise MalformedSubmissionError(f"submission {submission} has {len(found)} items", expected=str(len(rows)))
-    items.check(
-        delivery.columns, [item for item, row in zip(found, rows, strict=True) if row["state"] != ItemState.REJECTED]
-    )
+    accepted = [found[index] for index, row in enumerate(rows) if row["state"] != ItemState.REJECTED]
+    items.check(delivery.columns, accepted)
     return payload

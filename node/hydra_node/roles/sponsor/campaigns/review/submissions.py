@@ -202,9 +202,8 @@ class Review:
         if value != original:
             corrections.append(Correction(name, original, value))
         apply_corrections(columns, submitted, corrections)  # which raises an error if the value does not fit
-        self._decide(
-            submission, [item], "corrections", msgspec.json.encode(sorted(corrections)) if corrections else None
-        )
+        encoded = msgspec.json.encode(sorted(corrections)) if corrections else None
+        self._decide(submission, [item], "corrections", encoded)
 
     def _rows(self, number: int) -> list[sqlite3.Row]:
         """Return the ledger's rows of a submission's items, in order."""
@@ -229,9 +228,8 @@ class Review:
         changes = [(value, row["submission"], row["item"]) for row in self._accepted(submission, items)]
         with self._ledger.writing() as database:
             database.executemany(f"UPDATE items SET {column} = ? WHERE submission = ? AND item = ?", changes)
-            database.executemany(
-                "UPDATE submissions SET is_reviewed = 1 WHERE submission = ?", {each[1:2] for each in changes}
-            )
+            reviewed = {identifier for _, identifier, _ in changes}  # empty if there are no items
+            database.executemany("UPDATE submissions SET is_reviewed = 1 WHERE submission = ?", zip(reviewed))
 
     def _decide_all(self, submission: int, reason: str | None) -> None:
         change = (reason, self._rows(submission)[0]["submission"])

@@ -85,10 +85,8 @@ def cast_vote(ledger: ReviewStore, listener: ClipListener, ticket: str, verdict:
         ).fetchone()
         if held is None:
             raise HydraError("this recording is not waiting for your answer", remedy="ask for the next one")
-        database.execute(
-            "UPDATE votes SET verdict = ? WHERE submission = ? AND ticket = ?",
-            (verdict if held["is_undecided"] else ItemVerdict.SKIP, held["submission"], ticket),
-        )
+        vote = (verdict if held["is_undecided"] else ItemVerdict.SKIP, held["submission"], ticket)
+        database.execute("UPDATE votes SET verdict = ? WHERE submission = ? AND ticket = ?", vote)
         count_votes(database, [held["submission"]])
 
 
