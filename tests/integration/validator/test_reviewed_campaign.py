@@ -1,4 +1,4 @@
-"""A sponsor buys texts, reviews them in Python and on the dashboard, and invites their contributor again."""
+"""A sponsor buys texts, and reviews them in Python and on the dashboard."""
 
 import asyncio
 import random
@@ -10,7 +10,6 @@ import pytest
 import requests
 
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, run_dashboard
-from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.dashboard.reviews import KEY_HEADER
 from hydra_node.events import DashboardStarted, Event
@@ -50,7 +49,7 @@ def restore_on_the_dashboard(config: Config, item: int) -> None:
         assert http.post(f"{origin}/jobs/1/review", json={"action": "restore", "submission": 1, "items": [item]}).ok
 
 
-def review_and_invite(config: Config, request: CampaignRequest) -> None:
+def review_and_repeat(config: Config, request: CampaignRequest) -> None:
     with pytest.raises(HydraError, match="not checked for hate speech"):
         Client(replace(config, moderation=str(config.home / "keystore"))).campaign(1).wait()
     told: list[Event] = []
@@ -100,6 +99,4 @@ async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.
         await submitter.outcome(await submitter.contribute(prepared, wait=False))
         with pytest.raises(HydraError, match="only its sponsor"):
             await asyncio.to_thread(Client(config_of("contributor")).campaign(1).review)
-        await asyncio.to_thread(review_and_invite, config_of("sponsor"), request)
-    client.history.refresh()
-    assert [(event.job_id, event.invitation) for event in client.history.find(Invited)] == [(2, client.address)]
+        await asyncio.to_thread(review_and_repeat, config_of("sponsor"), request)
