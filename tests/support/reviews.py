@@ -82,7 +82,9 @@ def deliver(
         payload = import_file(io.BytesIO(items.pack([next(remaining) for _ in marks])), store.put)
         fields = {"job_id": campaign, "submission_id": submission, "contributor": account(number)}
         history.emit(Invited, job_id=campaign, invitation=account(number), max_items=100, is_link=False)
-        history.emit(Committed, **fields, invitation=account(number), item_count=len(marks), commitment=bytes([number]))
+        history.emit(
+            Committed, **fields, fee=0, invitation=account(number), item_count=len(marks), commitment=bytes([number])
+        )
         history.emit(Revealed, **fields, cid=str(payload), item_count=len(marks))
         clip = ClipMeasures(seconds=1.0) if delivery.has_recordings else None
         checked = [CheckedItem("near-duplicate" * (mark == "x"), index, clip) for index, mark in enumerate(marks)]

@@ -16,14 +16,13 @@ from aiohttp.test_utils import TestClient, TestServer
 from eth_account import Account
 from eth_account.messages import encode_defunct, encode_typed_data
 
-from hydra_node.chain.bindings.events import Committed, InvitationRevoked, Invited, JobOpened, Revoked
+from hydra_node.chain.bindings.events import Committed, InvitationRevoked, Invited, JobOpened, Revealed, Revoked
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import listening
 from hydra_node.p2p.admission import MemberEntry
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.campaigns import invitations
 from hydra_node.roles.contributor.admission import redemption_message
 from hydra_node.roles.sponsor.campaigns.review import exchange, intake, votes
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
@@ -267,7 +266,6 @@ async def page(campaign: Campaign, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
         return web.json_response({"error": True})
 
     monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
-    monkeypatch.setattr(invitations, "has_place", lambda *_: True)
     client = Mock(history=campaign.history, submissions=Mock(address=REGISTRY), deployment=Mock(chain_id=1))
     host = Mock(ipfs=Mock(cat=lambda cid, *_, **__: items.pack(campaign.delivery.read(str(cid)))))
     api = listening.ListeningApi(host, client, campaign.page)
@@ -309,8 +307,9 @@ async def test_one_link_is_one_vote_which_goes_with_the_link(page: Page) -> None
 
 async def test_a_used_link_serves_only_its_account_which_alone_learns_of_its_drops(page: Page) -> None:
     link, speaker, thief = page.invite(is_link=True), Account.create(), Account.create()
-    fields = {"job_id": 1, "submission_id": 9, "item_count": 1}
+    fields = {"job_id": 1, "submission_id": 9, "item_count": 1, "fee": 0}
     page.campaign.history.emit(Committed, **fields, contributor=speaker.address, invitation=link.address)
+    page.campaign.history.emit(Revealed, job_id=1, submission_id=9)
     page.campaign.page.write("UPDATE submissions SET contributor = ? WHERE submission = ?", [(speaker.address, FIRST)])
     page.campaign.vote(3, "cut_off")
     page.campaign.vote(4, "cut_off")
