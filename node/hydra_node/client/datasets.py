@@ -28,7 +28,8 @@ class Dataset:
         Withdrawn items are left out; without a chain to tell which they are, this only warns.
 
         Args:
-            out: A folder for `datasets.load_dataset`, a .parquet file, or an .npz file with the unscaled X and y.
+            out: A new folder that can be published and that `datasets.load_dataset` opens, a .parquet file, or an
+                .npz file with the unscaled X and y.
         """
         return datasets.export(self._session, self.cid, Path(out))
 

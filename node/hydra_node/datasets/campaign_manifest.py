@@ -134,6 +134,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     groups: tuple[tuple[int, int, int, int], ...] = ()
     wanted: tuple[str, ...] = ()
     prompted: tuple[str, ...] = ()  # the columns that the sponsor supplied as prompts
+    languages: tuple[Annotated[str, Meta(pattern=r"\A[a-z]{2,3}\Z")], ...] = ()  # as ISO 639 codes
 
     def __len__(self) -> int:
         """Return the number of accepted items."""

@@ -10,9 +10,10 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from hydra_node.datasets import sharded
+from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import Report, values
@@ -29,12 +30,24 @@ class _Part:
     columns: Sequence[Column]
     kept: Sequence[Column]
 
-    def rows(self, combined: Sequence[Column]) -> Iterator[Row]:
-        """Yield the rows under the names and class numbers of the `combined` columns."""
+    @property
+    def knows_speakers(self) -> bool:
+        """Whether the source is a campaign's recordings, whose contributors are the speakers."""
+        return isinstance(self.data, sharded.CampaignDataset) and self.data.has_recordings
+
+    def rows(self, combined: Sequence[Column], speaker_column: str = "") -> Iterator[Row]:
+        """Yield the rows under the names and class numbers of the `combined` columns.
+
+        The pseudonym of a row's contributor fills any gap in the `speaker_column`, if that is named.
+        """
         matches = [(own, new, _renumbering(own, new)) for own, new in zip(self.columns, combined, strict=True)]
-        for row in self.data:
+        origins = self.data.lineage.row_origins()
+        for row, contributor, origin in zip(self.data, self.data.contributors(), origins, strict=False):
             used = {new.name: _renumbered(own, numbers, row[own.name]) for own, new, numbers in matches}
-            yield used | {column.name: values.name_of(column, row[column.name]) for column in self.kept}
+            kept = {column.name: values.name_of(column, row[column.name]) for column in self.kept}
+            if speaker_column and contributor and not kept.get(speaker_column):
+                kept[speaker_column] = pseudonym(origin.network if origin else "", contributor)
+            yield used | kept
 
 
 def combine(
@@ -84,10 +97,15 @@ def combine(
         report(_describe(part, sum(is_new), wanted))
         if absent := sorted(gaps.keys() - {column.name for column in part.kept}):
             report(f"{part.name}: its rows have no value for {abbreviate(absent)}")
+    # Without their speakers, the recordings of two campaigns could no longer be tested on new voices.
+    speaker_column = ""
+    if any(part.knows_speakers for part in parts):
+        speaker_column = next(iter(audio.speaker_columns(gaps)), "speaker_id")
+        gaps[speaker_column] = None
 
     def rows() -> Iterator[Row]:
         for part, is_new in zip(parts, selections, strict=True):
-            yield from (gaps | row for row in compress(part.rows(columns), is_new))
+            yield from (gaps | row for row in compress(part.rows(columns, speaker_column), is_new))
 
     stored = _standardized(columns, rows()) if standardize and not trained else columns
     stored = [*stored, *(Column(name, "text", "unused") for name in gaps)]

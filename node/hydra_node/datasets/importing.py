@@ -7,9 +7,10 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
-from hydra_node.datasets import exporting, sharded
+from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.exporting.tables import write_rows
 from hydra_node.datasets.lineage import NO_LICENSE
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.formats import guess_suffix
@@ -47,7 +48,7 @@ def scan(
     data = sharded.open_dataset(ipfs, cid)
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         file = folder / f"{cid}.parquet"
-        exporting.export_parquet(data, file)
+        write_rows(data, range(len(data)), file, added={}, as_text=())
         with open_table(file, _keeping_roles(data.columns, options), report, publishes=publishes) as table:
             table.lineage = data.lineage
             yield table

@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import images, items
 from hydra_node.datasets.campaign_manifest import ContentSource, Manifest, fetch_node, load_entry, load_reference
-from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node
+from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.datasets.lineage import DataTerms, Lineage
 from hydra_node.ipfs.ipld import dag, unixfs
@@ -92,6 +92,11 @@ class DatasetReader(ABC):
     def columns(self) -> tuple[Column, ...]:
         """The columns that describe the rows."""
         return self.declared_columns
+
+    @property
+    def has_recordings(self) -> bool:
+        """Whether the rows are recordings of speech."""
+        return any(column.kind == "audio" for column in with_role(self.declared_columns, "input"))
 
     def crowded_columns(self) -> dict[str, int]:
         """Return the columns with too many new categories to list, and how many of their first names to keep."""

@@ -77,7 +77,7 @@ def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
     Raises:
         InvalidDataError: A `share` is given, but all rows have the same input.
     """
-    if any(column.kind == "audio" for column in with_role(data.columns, "input")):
+    if data.has_recordings:
         clips, sentences, names = _read_speech(data)
         return replace(_split_speech(clips, sentences, _speaker_keys(names), share), speaker_names=names)
     inputs = [column for column in data.columns if column.role in ("input", "prompt")]

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import tomlkit
 
-from hydra_node.datasets.exporting import markdown_cell
+from hydra_node.datasets.exporting.card import markdown_cell
 from hydra_node.evaluation.metrics import Metric, Verdict
 from hydra_node.evaluation.results import MIN_ROWS, Outcome, Slice, SliceKind
 from hydra_node.evaluation.validation_text import ONE_ANSWER, describe_speech

@@ -1,6 +1,7 @@
 """Listeners on a host's page: who hears what, what votes decide, and how they travel to the sponsor."""
 
 import contextlib
+import csv
 import json
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
@@ -177,7 +178,7 @@ def test_silent_listeners_hold_a_clip_briefly_and_cannot_overturn_it(
     assert campaign.state(campaign.page) == ("kept", "")
 
 
-async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign) -> None:
+async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign, tmp_path: Path) -> None:
     node = (await campaign.connect())("sponsor")
     review = Review(campaign.delivery, campaign.sponsor)
 
@@ -192,6 +193,13 @@ async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign)
     assert select(campaign.delivery, campaign.sponsor)[1] == {"dropped by listeners": 1}
     people = [(each.submitted, each.kept, each.kept_seconds, each.votes) for each in review.people()]
     assert people == [(1, 0, 0, 0), (4, 3, 3, 1), (0, 0, 0, 1)]
+    review.write_sheet(tmp_path / "people.csv")
+    sheet = list(csv.DictReader((tmp_path / "people.csv").read_text().splitlines()))
+    assert [(row["kept"], row["votes"], row["contributor_id"][:7]) for row in sheet] == [
+        ("0", "0", "person-"),
+        ("3", "1", "person-"),
+        ("0", "1", ""),
+    ]
 
     review.correct(1, 0, "What was said.")
     assert await states() == ("kept", "")

@@ -31,9 +31,7 @@ def create(
 
 def pull(
     dataset: DatasetArgument,
-    out: Annotated[
-        Path, typer.Option(help="A folder for load_dataset, a .parquet file, or .npz with unscaled X and y.")
-    ],
+    out: Annotated[Path, typer.Option(help="A new folder to publish, a .parquet file, or .npz with unscaled X and y.")],
     client: Client,
 ) -> None:
     """Download, verify and pin a dataset, and save it as Parquet, .npz or a folder with a dataset card.

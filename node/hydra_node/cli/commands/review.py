@@ -1,6 +1,7 @@
 """`hydra-node campaign review`: look at a campaign's submissions, and decide what its dataset holds."""
 
 from dataclasses import asdict
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -27,6 +28,7 @@ def review(
     doubted: Annotated[bool, typer.Option("--doubted", help="Show all items, the most doubted first.")] = False,
     state: Annotated[ItemState | None, typer.Option(help="Show only these items, and hide no content.")] = None,
     page: Annotated[int, typer.Option(min=1, help=f"Which page of {PAGE_ITEMS} rows to show.")] = 1,
+    sheet: Annotated[Path | None, typer.Option(help="Write what each person gave and checked to this CSV.")] = None,
     *,
     client: Client,
     output: Output,
@@ -46,6 +48,7 @@ def review(
         "--item needs --drop, --restore or --correct": item and not decides,
         "--correct needs one --item, and neither --drop nor --restore": correct is not None and not is_one_item,
         "--reason needs --drop": reason and not drop,
+        "--sheet covers the whole campaign; remove the other options": sheet and (submission is not None or doubted),
         "--column needs --correct": column and correct is None,
         "--state and --page only choose what is shown; name items with --item": decides and (state or page > 1),
     }
@@ -53,6 +56,12 @@ def review(
         raise InvalidOptionError(mistake)
 
     opened = client.campaign(number).review()
+    if sheet:
+        opened.write_sheet(sheet)
+        output.event(
+            "sheet", f"wrote {sheet}; it says who is behind each pseudonym, so keep it private", path=str(sheet)
+        )
+        return
     start = (page - 1) * PAGE_ITEMS
     if submission is not None and decides:
         if item and correct is not None:

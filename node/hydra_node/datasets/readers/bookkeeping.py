@@ -23,6 +23,8 @@ _COLLECTION = (
 )
 """The names that, in such a table, more often say how a row was collected than what was answered."""
 _INDEX = r"id|idx|index|[ug]uid|rownames|unnamed_\d+|index_level_\d+|row_?(id|index|no|num|number)"
+_PROVENANCE = r"contributor_id|review_result"
+"""The columns that Hydra adds to the export of a campaign."""
 _KEY = (
     r".+_(id|uuid)|id_.+|(user|customer|patient|record|respondent)id|#|№|n[°º]|(s|sl|sr|lfd)_?n[or]|n[or]|row"
     r"|(serial|case|record|respondent)_(no|number)|identifi(er|ant|cador)|номер|序号|编号|番号|번호"
@@ -71,7 +73,7 @@ def suspect(profiles: Mapping[str, ColumnProfile]) -> list[str]:
 
 
 def _is_bookkeeping(name: str, profile: ColumnProfile) -> bool:
-    if headings.matches(f"{_INDEX}|{_SUBMISSION}", name):
+    if headings.matches(f"{_INDEX}|{_SUBMISSION}|{_PROVENANCE}", name):
         return True
     if headings.matches(_KEY, name):
         # A key that many rows share, such as a shop's, is a category. "NO" may also be a measured gas.

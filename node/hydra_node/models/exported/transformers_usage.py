@@ -7,7 +7,7 @@ limit, and discards a photo's transparency. No text of the sponsor enters the co
 from importlib import resources
 
 from hydra_node.datasets.columns import with_role
-from hydra_node.datasets.exporting import escape_markdown
+from hydra_node.datasets.exporting.card import escape_markdown
 from hydra_node.models.recipe import ADAPTER_FOLDER, UNROUNDED_FOLDER, FloatType, PromptFormat, Task, TransformersRecipe
 
 _LOAD_TEXT_MODEL = """\

@@ -205,6 +205,7 @@ def store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:
         columns=policy.columns,
         license=policy.license,
         consent=policy.consent,
+        languages=policy.languages,
         network=network_name(client),
         rule=scores.rule,
         entries=(entry,),

@@ -30,6 +30,7 @@ from hydra_node.system.terminal import pluralize
 
 T = TypeVar("T")
 PULL_TIMEOUT = 3600.0
+_WRITERS = {"": exporting.export_folder, ".parquet": exporting.export_parquet, ".npz": exporting.export_npz}
 
 
 def reachable_chain(session: Session) -> ChainClient | None:
@@ -93,26 +94,23 @@ def create(session: Session, source: str | Frame, columns: ReadOptions, license_
 
 def export(session: Session, dataset: str, path: Path) -> int:
     """Download a dataset, save it at `path`, and return its number of items. See `Dataset.export`."""
-    if path.suffix.lower() not in ("", ".parquet", ".npz"):
+    write_files = _WRITERS.get(path.suffix.lower())
+    if write_files is None:
         raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .npz")
-    write_file = exporting.export_npz if path.suffix.lower() == ".npz" else exporting.export_parquet
     cid = Cid.parse(dataset)
-    if not path.suffix:
-        path.mkdir(exist_ok=True)
 
-    def write(ipfs: IpfsClient) -> tuple[int, str]:
+    def write(ipfs: IpfsClient) -> int:
         data = open_dataset(ipfs, cid)
         session.report(Busy("waiting for the download"))
         ipfs.pin(cid, timeout=PULL_TIMEOUT)
-        write_file(data, temporary)
-        return len(data), "" if path.suffix else exporting.describe(data)
+        session.report(Busy(f"writing {path}"))
+        write_files(data, temporary)
+        return len(data)
 
-    with atomic_create(path if path.suffix else path / exporting.DATA_FILE) as temporary:
+    # A folder must be new too. Among the files of an earlier export, withdrawn recordings would survive.
+    with atomic_create(path) as temporary:
         cid = Cid.parse(current_dataset(session, cid).cid)
-        count, card = with_peers(session, write)
-    if card:
-        with atomic_create(path / "README.md") as temporary:
-            temporary.write_text(card, encoding="utf-8", newline="\n")
+        count = with_peers(session, write)
     text = f"{pluralize(count, 'item')} written to {path}"
     session.report(Notice(text, Topic.DATASET_EXPORTED, details={"cid": str(cid), "items": count}))
     return count

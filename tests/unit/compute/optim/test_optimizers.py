@@ -1,5 +1,7 @@
 """Optimizers are close to torch's, and round in the same way on every processor."""
 
+from typing import Literal
+
 import numpy as np
 import pytest
 import torch
@@ -46,14 +48,17 @@ def test_one_false_update_cannot_disable_a_clipped_model(settings: SgdSpec | Ada
     assert np.allclose(parameters, 0.9, atol=0.02)
 
 
-def test_a_linear_schedule_ends_at_zero() -> None:
-    settings = SgdSpec(lr=1.0, momentum=0.0, schedule="linear")
+@pytest.mark.parametrize(
+    ("schedule", "rates"), [("linear", [1.0, 0.75, 0.5, 0.25, 0.0]), ("trapezoid", [1.0, 1.0, 1.0, 0.5, 0.0])]
+)
+def test_a_decaying_schedule_ends_at_zero(schedule: Literal["linear", "trapezoid"], rates: list[float]) -> None:
+    settings = SgdSpec(lr=1.0, momentum=0.0, schedule=schedule)
     moves = []
     for step in range(5):
         parameters = np.zeros(1, np.float32)
         optimizers.Optimizer(settings, 1, 4).update(step, parameters, np.ones(1, np.float32))
         moves.append(-float(parameters[0]))
-    assert moves == [1.0, 0.75, 0.5, 0.25, 0.0]
+    assert moves == rates
 
 
 def test_update_does_not_modify_the_gradient() -> None:

@@ -52,6 +52,12 @@ def test_a_short_job_trains_as_it_would_on_one_machine(links: LinkKind, codec: s
     assert planned == alone.replace(codec=codec, seats=4)
 
 
+def test_a_sponsor_who_sets_the_seats_gets_a_crowds_batch_also_for_a_short_job() -> None:
+    fast = TINY._replace(samples_per_s=10)
+    alone, planned = plans(fast, 1000)
+    assert planned.global_batch == alone.global_batch < plans(fast, 1000, overrides={"seats": 16})[1].global_batch
+
+
 @pytest.mark.parametrize("links", ["lan", "home"])
 @pytest.mark.parametrize("model", [TINY, SMALL, SMOLLM, MINILM])
 def test_more_data_or_a_slower_model_never_gets_fewer_seats(model: Model, links: LinkKind) -> None:

@@ -237,6 +237,7 @@ def _empty_manifest(client: ChainClient, host: Host, policy: CampaignPolicy, sco
         columns=policy.columns,
         license=policy.license,
         consent=policy.consent,
+        languages=policy.languages,
         network=network_name(client),
         rule=scores.rule if scores else "",
         entries=(),

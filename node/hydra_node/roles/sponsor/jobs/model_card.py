@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
-from hydra_node.datasets.exporting import describe_consent, escape_markdown
+from hydra_node.datasets.exporting.card import describe_consent, escape_markdown
 from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
 from hydra_node.evaluation.results import Assessment
 from hydra_node.evaluation.validation_text import describe_results, markdown_table

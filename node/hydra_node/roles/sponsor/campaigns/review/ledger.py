@@ -131,6 +131,11 @@ class ReviewStore:
         """Return the ledger of a client's deployment. It is in the home, so that it holds for every data directory."""
         return cls(home / "reviews" / f"{network_name(client)}.sqlite")
 
+    @property
+    def network(self) -> str:
+        """The name of the deployment whose campaigns this ledger holds."""
+        return self.path.stem
+
     def add_delivery(self, delivery: Delivery) -> None:
         """Record what a campaign collects, and where its data is."""
         if delivery != self.delivery(delivery.campaign):

@@ -1,19 +1,23 @@
 """Browse a campaign's submissions, and decide what its dataset holds."""
 
+import csv
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field, fields
 from functools import lru_cache
 from itertools import groupby
 from operator import itemgetter
+from pathlib import Path
 
 import msgspec
 
 from hydra_node.datasets import items as item_codec
 from hydra_node.datasets.campaign_manifest import Correction, RowCheck, apply_corrections, correctable_columns
 from hydra_node.datasets.columns import Row
+from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.disk import atomic_create
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.selection import IN_DATASET, row_check
@@ -88,6 +92,7 @@ class ReviewedPerson:
         kept: How many of those items are in the dataset.
         kept_seconds: The length of the recordings among the kept items.
         votes: On how many of other people's clips the person has voted. Skipping a clip is no vote.
+        contributor_id: The person's pseudonym in an exported dataset, or "" if the person has only listened.
     """
 
     invitation: str
@@ -96,6 +101,7 @@ class ReviewedPerson:
     kept: int
     kept_seconds: float
     votes: int
+    contributor_id: str
 
 
 @dataclass(frozen=True)
@@ -151,12 +157,23 @@ class Review:
 
     def people(self) -> list[ReviewedPerson]:
         """Return what each person has submitted and checked, for example to pay for it. A person is an invitation."""
-        query = f"""SELECT invitation, max(contributor), sum(submitted), sum(kept), total(seconds), sum(votes) FROM (
+        query = f"""SELECT invitation, max(contributor) AS account,
+            sum(submitted), sum(kept), round(total(seconds), 1), sum(votes) FROM (
             SELECT invitation, contributor, 1 AS submitted, state IN (?, ?) AS kept, 0 AS votes,
                 (state IN (?1, ?2)) * json_extract(clip, '$.seconds') AS seconds FROM reviewed WHERE {_LISTED}
             UNION ALL SELECT listener, '', 0, 0, 1, 0 FROM votes WHERE campaign = ?3 AND verdict != 'skip'
         ) GROUP BY coalesce(nullif(invitation, ''), contributor)"""
-        return [ReviewedPerson(*row) for row in self._ledger.read(query, *IN_DATASET, self._delivery.campaign)]
+        rows = self._ledger.read(query, *IN_DATASET, self._delivery.campaign)
+        return [
+            ReviewedPerson(*row, row["account"] and pseudonym(self._ledger.network, row["account"])) for row in rows
+        ]
+
+    def write_sheet(self, out: str | Path) -> None:
+        """Write the result of `people` to the new CSV file `out`. It undoes the pseudonyms, so do not publish it."""
+        with atomic_create(Path(out)) as temporary, temporary.open("w", encoding="utf-8", newline="") as file:
+            writer = csv.writer(file)
+            writer.writerow(column.name for column in fields(ReviewedPerson))
+            writer.writerows(map(astuple, self.people()))
 
     def drop(self, submission: int, items: Iterable[int] | None = None, *, reason: str = "other") -> None:
         """Leave a submission out of the dataset, or only its `items`, given by index.

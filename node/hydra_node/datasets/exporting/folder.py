@@ -1,0 +1,71 @@
+"""Write a dataset as a folder that can be published, for example on the Hugging Face Hub.
+
+    README.md                 the card
+    train.parquet             the rows of one split, with their photos or recordings
+    train/metadata.csv        for speech, the same rows for tools that read audio files
+    train/000/000000.wav
+
+Speech also has the split `test` and, for the recordings that share a speaker or a sentence with both, `other`.
+
+Each recording is thus written twice. `datasets.load_dataset` could read the files alone, but it then needs torchcodec,
+turns a transcript such as "NA" into a gap, and fails if a column is empty in one split.
+"""
+
+import csv
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+
+from hydra_node.datasets import audio
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.exporting import card, tables
+from hydra_node.datasets.exporting.provenance import provenance_columns
+from hydra_node.datasets.readers.values import name_of
+from hydra_node.datasets.sharded import DatasetReader
+from hydra_node.datasets.splitting import split_for_publishing
+
+_FILES_PER_FOLDER = 1000  # the Hub refuses a folder of more than 10,000
+
+
+def export_folder(data: DatasetReader, folder: Path) -> None:
+    """Write the rows of `data` and their card into a new `folder`. Only a few rows are in memory at a time."""
+    splits = _choose_splits(data)
+    provenance = provenance_columns(data)
+    folder.mkdir()
+    for name, rows in splits.items():
+        tables.write_rows(data, rows, folder / f"{name}.parquet", provenance, tables.group_columns(data))
+        if data.has_recordings:
+            _write_recordings(data, rows, folder / name, provenance)
+    (folder / "README.md").write_text(card.describe(data, splits), encoding="utf-8", newline="\n")
+
+
+def _choose_splits(data: DatasetReader) -> dict[str, Sequence[int]]:
+    """Return the indices of the rows in each split that has any. Every row is in exactly one split."""
+    if not data.has_recordings:
+        return {"train": range(len(data))}
+    split = split_for_publishing(data)
+    others = np.setdiff1d(np.arange(len(data)), np.concatenate([split.training, split.validation]))
+    parts = {"train": split.training, "test": np.sort(split.validation), "other": others}
+    return {name: rows.tolist() for name, rows in parts.items() if len(rows)}
+
+
+def _write_recordings(data: DatasetReader, rows: Sequence[int], folder: Path, provenance: dict[str, pa.Array]) -> None:
+    """Write the recordings of some `rows` as WAV files, and the other cells of those rows to a metadata.csv."""
+    recording = next(column for column in data.columns if column.kind == "audio")
+    cells = [column for column in data.columns if column is not recording and column.name not in provenance]
+    folder.mkdir()
+    with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
+        writer = csv.writer(file)
+        writer.writerow(["file_name", *(column.name for column in cells), *provenance])
+        for index, row in zip(rows, data.read(rows), strict=True):
+            name = f"{index // _FILES_PER_FOLDER:03}/{index:06}.wav"
+            (folder / name).parent.mkdir(exist_ok=True)
+            (folder / name).write_bytes(audio.encode(row[recording.name]))
+            own = [_format_cell(column, row[column.name]) for column in cells]
+            writer.writerow([name, *own, *(added[index].as_py() for added in provenance.values())])
+
+
+def _format_cell(column: Column, cell: object) -> object:
+    return name_of(column, cell) if column.kind in ("category", "number") else cell

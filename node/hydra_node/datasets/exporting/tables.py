@@ -1,0 +1,124 @@
+"""Write a dataset as one Parquet or NumPy file."""
+
+import json
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from hydra_node.datasets import audio, dates, features
+from hydra_node.datasets.columns import Column, abbreviate, with_role
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.exporting.provenance import provenance_columns
+from hydra_node.datasets.sharded import DatasetReader
+
+DATA_FILE = "train.parquet"
+_BATCH_BYTES = 4 * 1024 * 1024
+_EXPORT_TYPES = {
+    "text": pa.string(),
+    "image": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
+    "audio": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
+    "number": pa.float64(),
+    "category": pa.int64(),
+    "tokens": pa.list_(pa.int32()),
+}
+
+
+def export_npz(data: DatasetReader, path: Path) -> None:
+    """Write unscaled features `X` and class indices `y`, which must fit in memory. Raises InvalidDataError."""
+    limits = data.crowded_columns()
+    crowded = [column.name for column in with_role(data.columns, "input") if column.name in limits]
+    if crowded:
+        raise InvalidDataError(
+            f"too many categories for one-hot features in {abbreviate(crowded)}", remedy="use .parquet"
+        )
+    batches = map(data.take, _batches(data, range(len(data))))
+    parts = [features.to_features(data.columns, rows, normalize=False) for rows in batches]
+    x, y = map(np.concatenate, zip(*parts, strict=True))
+    with path.open("wb") as file:
+        np.savez(file, X=x.astype(features.raw_dtype(data.columns), copy=False), y=y)
+
+
+def export_parquet(data: DatasetReader, path: Path) -> None:
+    """Stream a dataset to one Parquet file, with its groups as text and, if it is a campaign's, its provenance."""
+    write_rows(data, range(len(data)), path, provenance_columns(data), group_columns(data))
+
+
+def group_columns(data: DatasetReader) -> list[str]:
+    """Return the names of the categories that describe a row, such as its dialect, but are not trained on."""
+    return [column.name for column in with_role(data.columns, "unused") if column.kind == "category"]
+
+
+def write_rows(
+    data: DatasetReader, indices: Sequence[int], path: Path, added: Mapping[str, pa.Array], as_text: Collection[str]
+) -> None:
+    """Stream rows to a Parquet file, with images, audio and class names in the Hugging Face layout.
+
+    Args:
+        data: The dataset.
+        indices: The rows to write.
+        path: The file to write.
+        added: Further columns, each with a cell for every row of `data`. They replace columns of the same name.
+        as_text: The categories whose cells are names. Those of the others are indices into the file's metadata.
+    """
+    own = [column for column in data.columns if column.name not in added]
+    # Readers limit the size of the metadata, so very many names always go into the rows.
+    as_text = {*as_text, *data.crowded_columns()}
+    spelled_out = {column.name: pa.array(column.names, pa.string()) for column in own if column.name in as_text}
+    columns = [Column(column.name, "text") if column.name in as_text else column for column in own]
+    declared: dict[str, Any] = {
+        each.name: {"_type": "ClassLabel", "names": each.names} for each in columns if each.names
+    }
+    declared |= {column.name: {"_type": "Image"} for column in own if column.kind == "image"}
+    recorded = [column.name for column in own if column.kind == "audio"]
+    declared |= {name: {"_type": "Audio", "sampling_rate": audio.SAMPLE_RATE} for name in recorded}
+    metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
+    types = {column.name: _export_type(data, column) for column in columns}
+    schema = pa.schema(types | {name: cells.type for name, cells in added.items()}, metadata)
+    with pq.ParquetWriter(path, schema) as writer:
+        for batch in _batches(data, indices):
+            rows = data.take(batch)
+            cells = {name: [_export_value(row[name]) for row in rows] for name in types}
+            for name, names in spelled_out.items():
+                cells[name] = names.take(pa.array(cells[name], pa.int64()))
+            for name in (column.name for column in columns if column.date):
+                cells[name] = [None if each is None else dates.to_datetime(each) for each in cells[name]]
+            cells |= {name: column.take(pa.array(batch, pa.int64())) for name, column in added.items()}
+            writer.write_table(pa.table(cells, schema=schema))
+
+
+def _batches(data: DatasetReader, indices: Sequence[int]) -> Iterator[Sequence[int]]:
+    """Divide the `indices` of rows into batches of about _BATCH_BYTES. No rows give one empty batch."""
+    size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
+    for start in range(0, max(1, len(indices)), size):
+        yield indices[start : start + size]
+
+
+def _export_type(data: DatasetReader, column: Column) -> Any:
+    if column.date:
+        return pa.timestamp("s")
+    if column.kind == "messages":
+        used = {name for row in data for message in row[column.name] or () for name in message}
+        names = ["role", "content", *sorted(used - {"role", "content"})]
+        return pa.list_(pa.struct(dict.fromkeys(names, pa.string())))
+    if column.kind != "array":
+        return _EXPORT_TYPES[column.kind]
+    nested = pa.type_for_alias(column.dtype)
+    for _ in column.shape:
+        nested = pa.list_(nested)
+    return nested
+
+
+def _export_value(value: Any) -> Any:
+    if isinstance(value, np.ndarray) and value.dtype == np.int16:  # only clips have this type
+        value = audio.encode(value)
+    if isinstance(value, bytes):
+        return {"bytes": value}
+    if isinstance(value, list):
+        return list(map(_export_value, value))
+    if isinstance(value, dict) and "tool_calls" in value:  # their arguments have no fixed type
+        return value | {"tool_calls": json.dumps(value["tool_calls"], ensure_ascii=False)}
+    return value.tolist() if isinstance(value, np.ndarray) else value
