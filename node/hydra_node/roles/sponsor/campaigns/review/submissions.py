@@ -157,16 +157,18 @@ class Review:
 
     def people(self) -> list[ReviewedPerson]:
         """Return what each person has submitted and checked, for example to pay for it. A person is an invitation."""
-        query = f"""SELECT invitation, max(contributor) AS account,
+        query = f"""SELECT invitation, max(contributor),
             sum(submitted), sum(kept), round(total(seconds), 1), sum(votes) FROM (
             SELECT invitation, contributor, 1 AS submitted, state IN (?, ?) AS kept, 0 AS votes,
                 (state IN (?1, ?2)) * json_extract(clip, '$.seconds') AS seconds FROM reviewed WHERE {_LISTED}
             UNION ALL SELECT listener, '', 0, 0, 1, 0 FROM votes WHERE campaign = ?3 AND verdict != 'skip'
         ) GROUP BY coalesce(nullif(invitation, ''), contributor)"""
-        rows = self._ledger.read(query, *IN_DATASET, self._delivery.campaign)
-        return [
-            ReviewedPerson(*row, row["account"] and pseudonym(self._ledger.network, row["account"])) for row in rows
-        ]
+        people = []
+        for invitation, account, *totals in self._ledger.read(query, *IN_DATASET, self._delivery.campaign):
+            submitted, kept, seconds, votes = totals
+            contributor_id = pseudonym(self._ledger.network, account) if account else ""
+            people.append(ReviewedPerson(invitation, account, submitted, kept, seconds, votes, contributor_id))
+        return people
 
     def write_sheet(self, out: str | Path) -> None:
         """Write the result of `people` to the new CSV file `out`. It undoes the pseudonyms, so do not publish it."""
