@@ -164,3 +164,13 @@ def test_each_person_is_paid_once_and_at_once(tmp_path: Path, monkeypatch: pytes
         step()
     assert sorted(call.args[2] for call in claim.call_args_list) == sorted({each.account for each in page.records})
     assert not page.relayer._due_steps()
+
+
+def test_uploads_whose_commitments_fail_use_up_their_invitation(tmp_path: Path) -> None:
+    page = Page(tmp_path, count=1)
+    page.emit(events.Invited, invitation=person(9), max_items=ITEMS)
+    for number in range(1, 1 + module.INVITATION_FILLS):
+        failed = replace(record(number, people=1), account=person(9), invitation=person(9), size=0)
+        page.relayer.submissions[failed.id] = page.relayer._admit(failed)
+    with pytest.raises(RelayRefusedError, match="no more fees"):
+        page.relayer._admit(replace(failed, id="one more"))

@@ -14,14 +14,12 @@ from hydra_node.chain.abi.artifacts import load
 from hydra_node.chain.abi.codec import encode_params
 from hydra_node.chain.bindings.structs import Certificate, Launch, Seating
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.wallet.signatures import SIGNATURE_BYTES, recover_signer
+from hydra_node.chain.wallet.signatures import is_canonical, recover_signer
 
 Move = Certificate | Launch | Seating
 
 _REGISTRY = "TrainingRegistry"
 _DIGEST_TYPES = ("uint256", "address", "uint256", "bytes32", "uint8", "bytes32")
-_CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141  # of secp256k1
-_RECOVERY_IDS = (27, 28)
 
 
 class _Kind(IntEnum):
@@ -52,12 +50,6 @@ def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) ->
 def signer_of(digest: bytes, signature: bytes) -> str | None:
     """Return the checksummed signer of a digest, or None unless the contract would accept the signature.
 
-    A signature has several encodings, and the contract accepts only the canonical one (EIP-2). A member that sent
-    another could otherwise make the whole move revert.
+    A member that sent another encoding of its signature could otherwise make the whole move revert.
     """
-    if len(signature) != SIGNATURE_BYTES:
-        return None
-    s = int.from_bytes(signature[32:64])
-    if s > _CURVE_ORDER // 2 or signature[64] not in _RECOVERY_IDS:
-        return None
-    return recover_signer(digest, signature)
+    return recover_signer(digest, signature) if is_canonical(signature) else None

@@ -11,6 +11,8 @@ from eth_keys.exceptions import BadSignature
 from eth_utils.exceptions import ValidationError
 
 SIGNATURE_BYTES = 65
+_CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141  # of secp256k1
+_RECOVERY_IDS = (27, 28)
 
 
 def recover_signer(message: bytes, signature: bytes) -> str | None:
@@ -19,8 +21,15 @@ def recover_signer(message: bytes, signature: bytes) -> str | None:
 
 
 def recover_typed_data_signer(typed: Mapping[str, Any], signature: bytes) -> str | None:
-    """Return the checksummed signer of a full EIP-712 message, or None if the signature is malformed."""
-    return _signer(encode_typed_data(full_message=dict(typed)), signature)
+    """Return the checksummed signer of a full EIP-712 message, or None unless a contract would accept it."""
+    return _signer(encode_typed_data(full_message=dict(typed)), signature) if is_canonical(signature) else None
+
+
+def is_canonical(signature: bytes) -> bool:
+    """Return whether a signature has the only one of its several encodings that the contracts accept (EIP-2)."""
+    if len(signature) != SIGNATURE_BYTES:
+        return False
+    return int.from_bytes(signature[32:64]) <= _CURVE_ORDER // 2 and signature[64] in _RECOVERY_IDS
 
 
 def _signer(message: SignableMessage, signature: bytes) -> str | None:

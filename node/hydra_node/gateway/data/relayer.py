@@ -446,9 +446,13 @@ class Relayer:
         return fee
 
     def _overuses_invitation(self, new: Relayed) -> bool:
-        """Return whether a submission exceeds `INVITATION_FILLS`, after those that the gateway has paid for."""
+        """Return whether a submission exceeds `INVITATION_FILLS`, after those that the gateway has stored.
+
+        Those whose commitments have failed count too. They take the disk, and their sender can make them fail.
+        """
         invited = self._history.latest(Invited, job_id=new.campaign, invitation=new.invitation)
-        sent = intake_of(self._history, new.campaign).paid_items[self.client.address, new.invitation]
+        same_invitation = (each for each in self.submissions.values() if each.invitation == new.invitation)
+        sent = sum(each.item_count for each in same_invitation if each.campaign == new.campaign)
         return invited is not None and sent + new.item_count > INVITATION_FILLS * invited.max_items
 
     def _deposits(self, submissions: Sequence[Relayed]) -> int:

@@ -36,7 +36,6 @@ class IntakeTotals:
         unrevealed: The commitments that are not revealed, revoked or expired, by ID. Some may be overdue.
         latest: The last commitment, by invitation.
         standing_items: The items that have not expired or been revoked before the close, by invitation.
-        paid_items: The items of all commitments, by payer and invitation.
         fees: The wei that the commitments have burned, by payer.
     """
 
@@ -45,7 +44,6 @@ class IntakeTotals:
     unrevealed: dict[int, Committed] = field(default_factory=dict)
     latest: dict[str, Committed] = field(default_factory=dict)
     standing_items: Counter[str] = field(default_factory=Counter)
-    paid_items: Counter[tuple[str, str]] = field(default_factory=Counter)
     fees: Counter[str] = field(default_factory=Counter)
 
 
@@ -64,7 +62,6 @@ def _add_intake(
             totals.items += event.item_count
             totals.unrevealed[event.submission_id] = totals.latest[event.invitation] = event
             totals.standing_items[event.invitation] += event.item_count
-            totals.paid_items[event.payer, event.invitation] += event.item_count
             totals.fees[event.payer] += event.fee
             continue
         totals.unrevealed.pop(event.submission_id, None)
