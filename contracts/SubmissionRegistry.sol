@@ -48,10 +48,12 @@ struct Lot {
 /// @notice A sponsor's word for one contributor. Its key is that contributor's address, or that of a link's secret.
 /// @param holder The only account that may use it; zero while a link is unused.
 /// @param maxItems Its holder earns at most the price of this many items, bonuses included.
+/// @param freeItems The items that it has committed without a fee. Unlike `usedItems`, a withdrawal does not lower it.
 struct Invitation {
     address holder;
     uint32 maxItems;
     uint32 usedItems;
+    uint32 freeItems;
 }
 
 /// @notice What a campaign has taken in. `submissions` and `itemCount` bound the validators' work, and never fall.
@@ -106,6 +108,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     uint256 public constant MAX_TOTAL_ITEMS = 2 ** 20;
     /// @dev The share of the budget that validators pay, in commit order, for strangers' items that they cannot check.
     uint256 private constant UNCHECKED_PERCENT = 50;
+    /// @dev How many times over an invitation can be filled on a hosted network, where no fee protects the campaign's room.
+    uint32 private constant FREE_FILLS = 2;
     uint256 private constant STRANGER_FEE_DIVISOR = 4;
     uint256 private constant PLACE_FEE_DIVISOR = 10;
     bytes32 private constant COMMIT_TYPEHASH = keccak256(
@@ -211,7 +215,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
             address key = keys[i];
             Bounds.check("address", uint160(key), 1, type(uint160).max);
             if (_invitations[jobId][key].maxItems != 0) revert AlreadyInvited(jobId, key);
-            _invitations[jobId][key] = Invitation(isLink ? address(0) : key, maxItems, 0);
+            _invitations[jobId][key] = Invitation(isLink ? address(0) : key, maxItems, 0, 0);
             emit Invited(jobId, key, maxItems, isLink);
         }
     }
@@ -334,7 +338,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     /// items is the steeper one, because honest contributors may need half of them: that costs 1/256 of the reward.
     /// A stranger pays at least a tenth of the budget that its place can hold. Nobody can tell junk from data until the
     /// vote, so one cheap commitment could otherwise keep everybody else from a guarantee.
-    /// On a hosted network an invited submission is free, because the operator can remove whoever wastes the room.
+    /// On a hosted network an invited submission is free, and `FREE_FILLS` bounds the room that one person can waste.
     function submissionFee(uint256 jobId, uint256 number, uint256 earlierItems, uint256 itemCount, bool invited)
         public
         view
@@ -478,6 +482,10 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         uint32 room = entry.maxItems - entry.usedItems;
         if (lot.itemCount > room) revert TooManyItems(lot.itemCount, room);
         entry.usedItems += lot.itemCount;
+        if (!_isHosted) return;
+        uint32 freeRoom = FREE_FILLS * entry.maxItems - entry.freeItems;
+        if (lot.itemCount > freeRoom) revert TooManyItems(lot.itemCount, freeRoom);
+        entry.freeItems += lot.itemCount;
     }
 
     function _takeRoom(uint256 jobId, Lot memory lot) private returns (uint256 fee) {

@@ -131,6 +131,8 @@ RULES = {
         "invited && _isHosted": "invited",
         "if (invited && _isHosted)": "if (_isHosted)",
         "entry.usedItems += lot.itemCount;": "",
+        "entry.freeItems += lot.itemCount;": "",
+        "if (!_isHosted) return;": "",
         "guaranteed < lot.minGuaranteed": "false",
         "covered < lot.minUnchecked": "false",
         "guaranteed < itemCount": "false",

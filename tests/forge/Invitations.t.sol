@@ -36,6 +36,15 @@ contract InvitationsTest is World {
         _invite(STRANGER, false);
     }
 
+    function test_an_invitation_that_costs_fees_can_be_refilled_without_end() public {
+        _invite(WORKER, false);
+        for (uint256 i = 0; i < 3; ++i) {
+            uint256 submissionId = _commit(WORKER, CAP, WORKER, "");
+            by(WORKER);
+            submissions.revoke(submissionId);
+        }
+    }
+
     function test_an_invitation_serves_one_account_up_to_its_cap() public {
         _invite(WORKER, false);
         fails(SubmissionRegistry.NotInvited.selector);

@@ -110,6 +110,22 @@ contract OperatorTest is World {
         submissions.submissionFee(id, last + 1, 0, 1, true);
     }
 
+    function test_withdrawing_does_not_renew_a_free_invitation_without_end() public {
+        uint256 id = openCampaign();
+        address[] memory keys = new address[](1);
+        keys[0] = WORKER;
+        by(SPONSOR);
+        submissions.invite(id, keys, 5, false);
+        for (uint256 i = 0; i < 2; ++i) {
+            by(WORKER);
+            uint256 submissionId = submissions.commit(id, Lot(SALT, 5, WORKER, 5, 0, ""), 0);
+            by(WORKER);
+            submissions.revoke(submissionId);
+        }
+        fails(SubmissionRegistry.TooManyItems.selector, WORKER);
+        submissions.commit(id, Lot(SALT, 1, WORKER, 1, 0, ""), 0);
+    }
+
     function _cancel(uint256 id) private {
         by(operator);
         settlements.cancelAsOperator(id);
