@@ -10,6 +10,7 @@ session to lose, and a caller can turn to another validator at any time.
 
 import asyncio
 import logging
+import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from itertools import islice
 from typing import Annotated
@@ -28,12 +29,15 @@ from hydra_node.system.schema import Document
 
 PROTOCOL = "checks/1"
 REQUEST_SECONDS = 30.0
+TURN_SECONDS = 120.0
+"""How long one call of `fetch_checks` waits for one validator in all. A dishonest one could otherwise take days."""
 SUBMISSIONS_AT_ONCE = 256
+_MAX_REPLY_BYTES = 8 * 2**20  # decoding takes up to forty times as much memory
 
 _log = logging.getLogger(__name__)
 
 
-class CheckedItem(msgspec.Struct, frozen=True, array_like=True):
+class CheckedItem(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The check of one item.
 
     Attributes:
@@ -43,7 +47,7 @@ class CheckedItem(msgspec.Struct, frozen=True, array_like=True):
     """
 
     reason: Annotated[str, Meta(max_length=100)]
-    anomaly: int = 0
+    anomaly: Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)] = 0
     clip: ClipMeasures | None = None
 
 
@@ -98,12 +102,15 @@ async def fetch_checks(
     missing = dict.fromkeys(submissions)
     for peer in validators:
         unasked = missing.copy()
-        while asked := tuple(islice(unasked, SUBMISSIONS_AT_ONCE)):
+        waited = 0.0
+        while waited < TURN_SECONDS and (asked := tuple(islice(unasked, SUBMISSIONS_AT_ONCE))):
+            started = time.monotonic()
             try:
                 found = await _request(host, peer, _Request(campaign=campaign, submissions=asked))
             except (PeerError, msgspec.DecodeError) as error:
                 _log.info("no checks of campaign %d from %s: %s", campaign, peer, error)
                 break
+            waited += time.monotonic() - started
             # A validator may answer only a part at a time, so the rest is asked for until an answer is empty.
             for submission in found or asked:
                 del unasked[submission]
@@ -116,6 +123,8 @@ async def fetch_checks(
 async def _request(host: Host, peer: PeerId, request: _Request) -> dict[int, CheckedSubmission]:
     """Return the checks with which a validator answers, by ID. Those that were not asked for are ignored."""
     reply = await host.node.request(peer, PROTOCOL, msgspec.msgpack.encode(request), timeout=REQUEST_SECONDS)
+    if len(reply.payload) > _MAX_REPLY_BYTES:
+        raise MalformedFrameError(f"an answer with checks has {len(reply.payload):,} bytes")
     decode = msgspec.msgpack.Decoder(list[CheckedSubmission]).decode
     found = await asyncio.to_thread(decode, reply.payload)
     return {check.id: check for check in found if check.id in request.submissions}
