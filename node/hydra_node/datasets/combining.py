@@ -38,15 +38,17 @@ class _Part:
     def rows(self, combined: Sequence[Column], speaker_column: str = "") -> Iterator[Row]:
         """Yield the rows under the names and class numbers of the `combined` columns.
 
-        The pseudonym of a row's contributor fills any gap in the `speaker_column`, if that is named.
+        A speaker whom a contributor has named becomes a pseudonym, as in the export of a campaign. The pseudonym of
+        the contributor fills any gap in the `speaker_column`, if that is named.
         """
         matches = [(own, new, _renumbering(own, new)) for own, new in zip(self.columns, combined, strict=True)]
         origins = self.data.lineage.row_origins()
         for row, contributor, origin in zip(self.data, self.data.contributors(), origins, strict=False):
             used = {new.name: _renumbered(own, numbers, row[own.name]) for own, new, numbers in matches}
             kept = {column.name: values.name_of(column, row[column.name]) for column in self.kept}
-            if speaker_column and contributor and not kept.get(speaker_column):
-                kept[speaker_column] = pseudonym(origin.network if origin else "", contributor)
+            if speaker_column and contributor:
+                for name in {speaker_column, *audio.speaker_columns(kept)}:
+                    kept[name] = pseudonym(origin.network if origin else "", kept.get(name) or contributor)
             yield used | kept
 
 

@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from hydra_node.datasets import audio, campaign_manifest, exporting, items, sharded
 from hydra_node.datasets.campaign_manifest import CheckResult, Correction, Manifest, ManifestEntry, RowCheck
@@ -131,6 +132,30 @@ def test_nobody_is_named_and_pseudonyms_outlast_a_withdrawal(tmp_path: Path) -> 
     texts = [path.read_text("utf-8") for pattern in ("all/*.md", "all/*/*.csv") for path in tmp_path.glob(pattern)]
     written = f"{tables}{texts}".lower()
     assert "adaeze" not in written and address(1)[2:] not in written
+
+
+def test_combining_campaigns_does_not_undo_the_pseudonyms(tmp_path: Path) -> None:
+    store, columns = Memory(), columns_of(tmp_path, "dialect", "speaker")
+    campaigns = [collect(store, columns, [person], speaker="Adaeze") for person in (1, 2)]
+    sources = {str(each.cid): str(each.cid) for each in campaigns}
+    combined = sharded.open_dataset(store, gather(store, sources, ReadOptions(), license_name="none", report=print))
+    speakers = []
+    for name, data in (("combined", combined), ("alone", campaigns[0])):
+        exporting.export_folder(data, tmp_path / name)
+        speakers.append({row["speaker"] for rows in read_metadata(tmp_path / name).values() for row in rows})
+    assert "adaeze" not in str(speakers).lower() and speakers[1] < speakers[0]
+
+
+def test_a_stranger_puts_neither_a_formula_nor_a_path_into_the_metadata(tmp_path: Path) -> None:
+    names = {"region": "file_name", "town": "=1+1"}
+    asked = columns_of(tmp_path, "dialect", *names)
+    columns = [replace(column, name=names.get(column.name, column.name)) for column in asked]
+    cells = {"dialect": '=HYPERLINK("//x")', "file_name": "../../private.wav", "=1+1": "@A1"}
+    exporting.export_folder(collect(Memory(), columns, [1], **cells), tmp_path / "out")
+    [first, *_] = read_metadata(tmp_path / "out")["train"]
+    assert first["file_name"] == "000/000000.wav"
+    assert not [cell for pair in first.items() for cell in pair if cell.startswith(("=", "@"))]
+    assert pq.read_table(tmp_path / "out" / "train.parquet")["=1+1"][0].as_py() == "@A1 1"
 
 
 def test_one_speaker_gives_no_test_split_and_the_card_says_why(tmp_path: Path) -> None:

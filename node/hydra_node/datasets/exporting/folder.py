@@ -22,7 +22,7 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.exporting import card, tables
 from hydra_node.datasets.exporting.provenance import provenance_columns
-from hydra_node.datasets.readers.values import name_of
+from hydra_node.datasets.readers.values import defuse_formula, name_of
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.datasets.splitting import split_for_publishing
 
@@ -54,18 +54,27 @@ def _choose_splits(data: DatasetReader) -> dict[str, Sequence[int]]:
 def _write_recordings(data: DatasetReader, rows: Sequence[int], folder: Path, provenance: dict[str, pa.Array]) -> None:
     """Write the recordings of some `rows` as WAV files, and the other cells of those rows to a metadata.csv."""
     recording = next(column for column in data.columns if column.kind == "audio")
-    cells = [column for column in data.columns if column is not recording and column.name not in provenance]
+    # Other tools open whatever path is in a column whose name ends like this.
+    listed = [column for column in data.columns if not column.name.endswith(("file_name", "file_names"))]
+    cells = [column for column in listed if column is not recording and column.name not in provenance]
     folder.mkdir()
     with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
-        writer.writerow(["file_name", *(column.name for column in cells), *provenance])
+        writer.writerow(["file_name", *(defuse_formula(column.name) for column in cells), *provenance])
         for index, row in zip(rows, data.read(rows), strict=True):
             name = f"{index // _FILES_PER_FOLDER:03}/{index:06}.wav"
             (folder / name).parent.mkdir(exist_ok=True)
             (folder / name).write_bytes(audio.encode(row[recording.name]))
             own = [_format_cell(column, row[column.name]) for column in cells]
-            writer.writerow([name, *own, *(added[index].as_py() for added in provenance.values())])
+            added = [_defused(column[index].as_py()) for column in provenance.values()]
+            writer.writerow([name, *own, *added])
 
 
 def _format_cell(column: Column, cell: object) -> object:
-    return name_of(column, cell) if column.kind in ("category", "number") else cell
+    if column.kind == "number":
+        return name_of(column, cell)  # its minus sign starts no formula
+    return _defused(name_of(column, cell) if column.kind == "category" else cell)
+
+
+def _defused(cell: object) -> object:
+    return defuse_formula(cell) if isinstance(cell, str) else cell

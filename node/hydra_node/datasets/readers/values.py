@@ -25,6 +25,7 @@ NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", 
 MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
 """Spellings of a missing number. Among names, "None" can be an answer and "NA" a country."""
 MAX_NAME = 200
+_FORMULA_SIGNS = ("=", "+", "-", "@")
 _NUMBER = re.compile(r"[-+]?((\d++\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
 _SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u061c\u066c\u200e\u200f")
 """Other scripts' minus signs and decimal points. Marks of direction and the Arabic thousands separator are dropped."""
@@ -152,6 +153,11 @@ def name_of(column: Column, cell: Any) -> str:
     if cell is not None and column.kind == "category":
         return str(column.names[cell])
     return to_name(cell)
+
+
+def defuse_formula(text: str) -> str:
+    """Return a stranger's text as a cell of a CSV file that no spreadsheet runs as a formula."""
+    return f"'{text}" if text.lstrip().startswith(_FORMULA_SIGNS) else text
 
 
 def index_spellings(names: Sequence[str]) -> dict[str, int]:

@@ -19,12 +19,12 @@ from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers.table import Table
+from hydra_node.datasets.readers.values import defuse_formula
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.reading import complete_items, located_items, without_blank
 
 SHEET_FILE = "metadata.csv"
 _ID = Column("hydra_prompt", "text", "unused", shape=(256,))
-_FORMULA_SIGNS = ("=", "+", "-", "@")
 
 
 def write_sheet(folder: Path, prompts: Prompts, indices: Sequence[int]) -> Path:
@@ -74,7 +74,7 @@ def read_answers(table: Table, prompts: Prompts) -> list[tuple[str, Item]]:
 
 def heading(column: Column) -> str:
     """Return a column's name in a sheet. Files are listed under the names by which the readers look for them."""
-    return column.kind if column.kind in ("image", "audio") else _inert(column.name)
+    return column.kind if column.kind in ("image", "audio") else defuse_formula(column.name)
 
 
 def _id_of(prompt: Item) -> str:
@@ -95,10 +95,5 @@ def _show(column: Column, value: Any, stem: Path) -> str:
         case "number":
             return str(dates.to_datetime(value)) if column.date else repr(value).removesuffix(".0")
         case "text" | "category":
-            return _inert(value)
+            return defuse_formula(value)
     return msgspec.json.encode(value, enc_hook=np.ndarray.tolist).decode()
-
-
-def _inert(text: str) -> str:
-    """Keep the contributor's spreadsheet from running a sponsor's text as a formula."""
-    return f"'{text}" if text.lstrip().startswith(_FORMULA_SIGNS) else text
