@@ -153,15 +153,41 @@ def test_two_agreeing_votes_decide(campaign: Campaign, verdicts: str, state: tup
 
 
 def test_a_ticket_serves_its_listener_once(campaign: Campaign) -> None:
-    replaced, clip = campaign.assign(3), campaign.assign(3)
-    assert replaced and clip
-    for person, ticket in [(4, clip.ticket), (3, replaced.ticket), (3, "")]:
+    clip = campaign.assign(3)
+    assert clip is not None
+    for person, ticket in [(4, clip.ticket), (3, "")]:
         with pytest.raises(HydraError, match="not waiting for your answer"):
             votes.cast_vote(campaign.page, listener(person), ticket, ItemVerdict.OTHER)
     votes.cast_vote(campaign.page, listener(3), clip.ticket, ItemVerdict.OTHER)
     with pytest.raises(HydraError, match="not waiting for your answer"):
         votes.cast_vote(campaign.page, listener(3), clip.ticket, ItemVerdict.OTHER)
     assert campaign.state(campaign.page) == ("kept", "")
+
+
+def test_asking_again_gives_no_other_clip_and_prolongs_no_reservation(campaign: Campaign) -> None:
+    clip = campaign.assign(3)
+    campaign.page.write("UPDATE votes SET assigned_at = 0", [()])
+    assert campaign.assign(3) == clip and not campaign.page.read("SELECT 1 FROM votes WHERE assigned_at")
+    campaign.vote(4, "keep")
+    campaign.vote(5, "keep")
+    assert campaign.assign(3) == clip
+    campaign.history.emit(Revoked, job_id=1, submission_id=FIRST)
+    intake.add_submissions(campaign.page, campaign.history, 1)
+    assert len(heard_by(campaign, listener(3))) == 3
+
+
+@pytest.mark.parametrize(("limit", "verdict"), [("MAX_DAILY_SKIPS", "skip"), ("MAX_DAILY_CLIPS", "other")])
+def test_a_script_cannot_go_through_all_clips(
+    campaign: Campaign, monkeypatch: pytest.MonkeyPatch, limit: str, verdict: str
+) -> None:
+    monkeypatch.setattr(votes, limit, 2, raising=False)
+    campaign.vote(3, verdict)
+    campaign.vote(3, verdict)
+    with pytest.raises(HydraError, match="tomorrow"):
+        campaign.assign(3)
+    assert campaign.assign(4)
+    campaign.page.write("UPDATE votes SET assigned_at = assigned_at - 86400", [()])
+    assert campaign.assign(3)
 
 
 def test_silent_listeners_hold_a_clip_briefly_and_cannot_overturn_it(

@@ -22,6 +22,13 @@ RANDOM_EVERY = 4
 """Every so many clips of a listener come from the random order, so that the sample grows even while doubts remain."""
 RESERVED_SECONDS = 300
 """How long an assignment keeps further listeners from a clip whose votes it would complete."""
+MAX_DAILY_CLIPS = 2000
+"""About four hours of listening. A script could otherwise copy or drop a whole campaign within the hour."""
+MAX_DAILY_SKIPS = 200
+"""This is lower, because the sponsor sees a listener's votes, but not its skips."""
+_DAY_SECONDS = 86_400
+_HELD_CLIP = """SELECT ticket, payload, item FROM votes CROSS JOIN submissions USING (campaign, submission)
+WHERE campaign = ? AND listener = ? AND verdict IS NULL AND NOT is_withdrawn"""
 _BY_DOUBT, _BY_LOT = f"AND doubt >= {DOUBTFUL} ORDER BY doubt DESC", "ORDER BY lot"
 _NEXT_CLIP = f"""SELECT submission, item, payload FROM items CROSS JOIN submissions USING (campaign, submission)
 WHERE campaign = :campaign AND {UNDECIDED} AND NOT is_withdrawn
@@ -53,11 +60,21 @@ class AssignedClip(NamedTuple):
 
 
 def assign_clip(ledger: ReviewStore, listener: ClipListener) -> AssignedClip | None:
-    """Give a listener another person's clip, in place of any that it holds. Return None if no clip needs its vote."""
+    """Return the clip that a listener holds, or else give it another person's. Return None if none needs its vote.
+
+    Raises:
+        HydraError: The listener has heard or skipped too many clips within a day.
+    """
     now = time.time()
     own = (listener.campaign, listener.invitation)
     with ledger.writing() as database:
+        if held := database.execute(_HELD_CLIP, own).fetchone():
+            return AssignedClip(*held)
         database.execute("DELETE FROM votes WHERE campaign = ? AND listener = ? AND verdict IS NULL", own)
+        query = "SELECT verdict FROM votes WHERE campaign = ? AND listener = ? AND assigned_at > ?"
+        today = [row["verdict"] for row in database.execute(query, (*own, now - _DAY_SECONDS))]
+        if len(today) >= MAX_DAILY_CLIPS or today.count(ItemVerdict.SKIP) >= MAX_DAILY_SKIPS:
+            raise HydraError("you have checked or skipped enough recordings for one day", remedy="continue tomorrow")
         [heard] = database.execute("SELECT count(*) FROM votes WHERE campaign = ? AND listener = ?", own).fetchone()
         is_random_turn = (heard + 1) % RANDOM_EVERY == 0
         values = listener._asdict() | {"reserved_since": now - RESERVED_SECONDS}
