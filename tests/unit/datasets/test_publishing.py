@@ -21,7 +21,7 @@ from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.roles.sponsor.jobs.training_data import gather
 from tests.support.ipfs.datasets import Memory, create
 
-SENTENCES = ["NA", "007", 'He said "no", and left.', *(f"Ẹ kú àárọ̀ number {number}" for number in range(37))]
+SENTENCES = ["NA", "007", '- He said "no", and left.', *(f"Ẹ kú àárọ̀ number {number}" for number in range(37))]
 CHECKS = (
     RowCheck(0, CheckResult.CONFIRMED, votes_for=2, doubt=0.25, fault="none"),
     RowCheck(3, CheckResult.CORRECTED, 0, 2, 0.75, "wrong_sentence", (Correction("text", SENTENCES[3], "Corrected."),)),
@@ -63,7 +63,7 @@ def collect(store: Memory, columns: Sequence[Column], people: Sequence[int], **g
         )
         entries.append(entry)
     terms = {"license": "CC-BY-4.0", "consent": "I agree.", "languages": ("yo",), "network": "ours"}
-    manifest = Manifest(columns=tuple(columns), rule="a rule", entries=tuple(entries), **terms)
+    manifest = Manifest(columns=tuple(columns), rule="a rule", entries=tuple(entries), prompted=("text",), **terms)
     return sharded.open_dataset(store, campaign_manifest.save(store, manifest))
 
 

@@ -23,7 +23,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.exporting import card, tables
 from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.readers.values import defuse_formula, name_of
-from hydra_node.datasets.sharded import DatasetReader
+from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 from hydra_node.datasets.splitting import split_for_publishing
 
 _FILES_PER_FOLDER = 1000  # the Hub refuses a folder of more than 10,000
@@ -57,6 +57,8 @@ def _write_recordings(data: DatasetReader, rows: Sequence[int], folder: Path, pr
     # Other tools open whatever path is in a column whose name ends like this.
     listed = [column for column in data.columns if not column.name.endswith(("file_name", "file_names"))]
     cells = [column for column in listed if column is not recording and column.name not in provenance]
+    # The sponsor's own sentences stay exact. A recognizer would learn an apostrophe before each dash as a sound.
+    prompted = data.manifest.prompted if isinstance(data, CampaignDataset) else ()
     folder.mkdir()
     with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
@@ -65,15 +67,16 @@ def _write_recordings(data: DatasetReader, rows: Sequence[int], folder: Path, pr
             name = f"{index // _FILES_PER_FOLDER:03}/{index:06}.wav"
             (folder / name).parent.mkdir(exist_ok=True)
             (folder / name).write_bytes(audio.encode(row[recording.name]))
-            own = [_format_cell(column, row[column.name]) for column in cells]
+            own = [_format_cell(column, row[column.name], is_prompt=column.name in prompted) for column in cells]
             added = [_defused(column[index].as_py()) for column in provenance.values()]
             writer.writerow([name, *own, *added])
 
 
-def _format_cell(column: Column, cell: object) -> object:
+def _format_cell(column: Column, cell: object, *, is_prompt: bool) -> object:
     if column.kind == "number":
         return name_of(column, cell)  # its minus sign starts no formula
-    return _defused(name_of(column, cell) if column.kind == "category" else cell)
+    shown = name_of(column, cell) if column.kind == "category" else cell
+    return shown if is_prompt else _defused(shown)
 
 
 def _defused(cell: object) -> object:
