@@ -85,7 +85,7 @@ def serve_checks(
     async def respond(peer: PeerId, message: Message) -> Message:
         try:
             request = msgspec.msgpack.decode(message.body, type=_Request)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError(f"a request for checks is malformed: {error}") from None
         return Message(payload=await serving.run(peer, answer, peer, request))
 
@@ -107,7 +107,7 @@ async def fetch_checks(
             started = time.monotonic()
             try:
                 found = await _request(host, peer, _Request(campaign=campaign, submissions=asked))
-            except (PeerError, msgspec.DecodeError) as error:
+            except (PeerError, msgspec.DecodeError, RecursionError) as error:
                 _log.info("no checks of campaign %d from %s: %s", campaign, peer, error)
                 break
             waited += time.monotonic() - started

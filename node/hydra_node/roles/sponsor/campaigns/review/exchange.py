@@ -63,7 +63,7 @@ async def serve_votes(host: Host, history: EventStore, ledger: ReviewStore) -> N
     async def respond(peer: PeerId, message: Message) -> Message:
         try:
             return await serving.run(peer, answer, _member(host, peer), message)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError(f"a request for votes is malformed: {error}") from None
 
     host.node.handle(PROTOCOL, respond)
@@ -87,7 +87,7 @@ async def exchange_votes(host: Host, ledger: ReviewStore, campaign: int) -> bool
                 reply = await ask(peer, decisions)
             while await asyncio.to_thread(_add_votes, ledger, campaign, reply):
                 reply = await ask(peer)
-        except (PeerError, msgspec.DecodeError) as error:
+        except (PeerError, msgspec.DecodeError, RecursionError) as error:
             _log.info("no votes of campaign %d from %s: %s", campaign, peer, error)
         else:
             return True
