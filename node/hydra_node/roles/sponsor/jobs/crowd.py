@@ -6,7 +6,7 @@ in batches of `b`, a job with batches of `B` reaches the same loss after `S / wo
     worth = (1 + b / C) / (1 + B / C)
 
 `C` is the critical batch size (McCandlish et al. 2018, arXiv 1812.06162). It grows with the square root of `S` (Zhang
-et al. 2024, arXiv 2410.21676), and is larger for Muon than for AdamW. With `n` trainers, each step takes
+et al. 2024, arXiv 2410.21676). With `n` trainers, each step takes
 
     max(B / n, the smallest possible share) / speed  +  the update  +  latency  +  the vectors' bytes / bandwidth
 
@@ -28,8 +28,12 @@ CROWD_SEATS = 16
 """The most trainers for which a job is planned, unless its sponsor asks for more."""
 MIN_SEATS = 4
 """The smallest swarm in which a trainer can fail while enough remain to bound a false contribution."""
-MIN_WORTH = 0.6
-"""If only two trainers come to a crowd's job, they do at most `1 / MIN_WORTH` times the work of one machine."""
+MIN_WORTH = 0.7
+"""A crowd takes at most `1 / MIN_WORTH` times the passes of one machine.
+
+Further passes would not make up for a larger batch, because the model begins to memorize the samples. The limit also
+bounds the extra work if only two trainers come.
+"""
 SHORT_JOB_SECONDS = 600
 """A job that one core finishes in this time keeps its batch, since opening and settling it take minutes anyway.
 
@@ -38,7 +42,7 @@ A sponsor who sets the `seats` expects a crowd, and gets a plan for that crowd h
 
 _WORTHWHILE_SECONDS = 60  # a job does without the seats that together would save less
 _TOLERANCE = 1.05  # of the shortest time, within which a smaller batch and a finer codec are preferred
-_ADAMW_CRITICAL_BATCH, _MUON_CRITICAL_BATCH = 1.1, 2.0  # times the square root of the samples; see decision 0209
+_CRITICAL_BATCH = 1.1  # times the square root of the samples; see decision 0209
 _INT4_WORTH = 0.95
 _MIN_STEPS = 20  # with fewer, the warmup and the momentum take up most of a job
 
@@ -47,8 +51,7 @@ LinkKind = Literal["home", "lan"]
 
 def worth(alone: EngineSpec, planned: EngineSpec) -> float:
     """Return what a sample of the `planned` job teaches, relative to a sample of one machine's job, `alone`."""
-    factor = _MUON_CRITICAL_BATCH if isinstance(planned.optimizer, MuonSpec) else _ADAMW_CRITICAL_BATCH
-    critical_batch = factor * math.sqrt(alone.steps * alone.global_batch)
+    critical_batch = _CRITICAL_BATCH * math.sqrt(alone.steps * alone.global_batch)
     of_batch = (critical_batch + alone.global_batch) / (critical_batch + planned.global_batch)
     return of_batch * (_INT4_WORTH if planned.codec == "int4" else 1.0)
 
