@@ -315,9 +315,13 @@ def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures:
         stored: The submission.
         with_measures: Whether to measure its recordings, which takes most of the time.
     """
+    from threadpoolctl import threadpool_limits  # needs the validator extra
+
     checker = _checker_for(policy, cache)
     submission = _load(checker.ipfs, checker.view, stored)
-    scored = checker.scorer.add(submission)
+    # The products of one submission are small. On a busy host, further threads would mostly spin while they wait.
+    with threadpool_limits(1):
+        scored = checker.scorer.add(submission)
     measures = checker.measure(submission.items, scored) if with_measures else {}
     found = [
         CheckedItem(reason, anomaly, measures.get(place))

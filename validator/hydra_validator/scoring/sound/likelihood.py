@@ -61,12 +61,14 @@ class SentenceScorer:
         """Build a scorer from the contents of a Whisper's files, by name, and a campaign's ISO 639 language codes.
 
         This turns off torch's oneDNN backend for the whole process. Its cached kernels for each length of clip would
-        take hundreds of megabytes, and save no time.
+        take hundreds of megabytes, and save no time. It also limits torch to one thread, because threads spin while
+        they wait for each other. On a busy machine, two took several times the CPU time of one.
 
         Raises:
             UnsupportedModelError: The files are not those of a Whisper model.
         """
         torch.backends.mkldnn.enabled = False  # type: ignore[assignment]
+        torch.set_num_threads(1)
         with pretrained.library_errors("load the speech model"):
             config = pretrained.parse_config(files["config.json"])
             tensors = safetensors.torch.load(files["model.safetensors"])
