@@ -121,9 +121,8 @@ def test_hours_become_recordings_and_a_short_file_is_named(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("item_bytes", [50_000, 160_000], ids=["the reservation decides", "the copies decide"])
 def test_the_hours_that_a_refusal_names_fit_the_host(item_bytes: int) -> None:
-    host = HostResources(memory=10**12, disk=2 * GIGABYTE)
-
-    def plan(hours: float) -> Capacity:
+    def plan(hours: float, disk: int = 2 * GIGABYTE) -> Capacity:
+        host = HostResources(memory=10**12, disk=disk)
         request = CampaignRequest(prompts="sentences.txt", hours=hours)
         return plan_for_host(host, request, Capacity(SPEECH_VIEW, 0, 0, 0), round(720 * hours), item_bytes)
 
@@ -131,8 +130,9 @@ def test_the_hours_that_a_refusal_names_fit_the_host(item_bytes: int) -> None:
         plan(50)
     (hours,) = map(float, re.findall(r"--hours ([\d.]+)", str(refusal.value)))
     assert max(plan(hours).disk_bytes, 3 * 720 * hours * item_bytes) < 2 * GIGABYTE
+    plan(hours, disk=round(1.95 * GIGABYTE))  # the host's disk fills a little before the command is repeated
     with pytest.raises(HydraError):
-        plan(1.05 * hours)
+        plan(1.25 * hours)
 
 
 def test_a_laptop_takes_fifty_hours_in_submissions_of_five_clips() -> None:

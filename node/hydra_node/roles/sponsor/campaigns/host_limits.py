@@ -42,9 +42,10 @@ def plan_for_host(
 
     if not shortage(wanted):
         return plan_capacity(empty, wanted, request.window, ceilings)
-    fitting = bisect_left(range(1, wanted), True, key=lambda count: bool(shortage(count)))
+    # The free space changes all the time, so the largest amount that fits now would be refused a moment later.
+    fitting = bisect_left(range(1, wanted), True, key=lambda count: bool(shortage(count))) * 9 // 10
     smaller = f"--items {fitting}"
     if request.hours and request.items is None:
-        smaller = f"--hours {math.floor(1000 * request.hours * fitting / wanted) / 1000:g}"
+        smaller = f"--hours {float(f'{request.hours * fitting / wanted:.2g}'):g}"
     remedy = f"pass {smaller}, or make room on the host" if fitting >= MIN_ITEMS else "make room on the host"
     raise JobTooLargeError(f"the campaign needs {shortage(wanted)}", remedy=remedy)
