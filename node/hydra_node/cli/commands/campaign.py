@@ -36,7 +36,7 @@ def invite(
     number: NumberArgument,
     address: Annotated[str | None, typer.Argument(help="Address or wallet. Default: make a link.")] = None,
     *,
-    count: Annotated[int | None, typer.Option(min=1, max=100, help="Make this many links.")] = None,
+    count: Annotated[int | None, typer.Option(min=1, max=100, help="Make this many links. Include spares.")] = None,
     max_items: Annotated[
         int | None,
         typer.Option(min=1, help="Items that each covers. Default: an equal share, or 1/30 without --count."),

@@ -26,9 +26,10 @@ def invite(
     free = free_items(client.history, campaign)
     needed = len(keys) * max_items
     if needed > free:
+        fewer = "invite for fewer items, " if free >= len(keys) else ""
         raise HydraError(
             f"the budget of campaign {campaign} covers {free:,} more items, not {needed:,}",
-            remedy="invite for fewer items, revoke unused invitations, or open another campaign",
+            remedy=f"{fewer}revoke unused invitations, or open another campaign",
         )
     receipt = client.submissions.invite(campaign, keys, max_items, is_link)
     return [invitation_of(event) for event in receipt.events if isinstance(event, Invited)]
