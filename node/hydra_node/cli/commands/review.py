@@ -41,14 +41,15 @@ def review(
     Example: hydra-node campaign review 1 --submission 2 --item 17 --restore
     """
     decides = drop is not None or correct is not None
+    lists_items = submission is not None or doubted or state is not None
     is_one_item = len(item or ()) == 1 and drop is None
     mistakes = {
-        "no submission was named; pass --submission": submission is None and (decides or (state and not doubted)),
+        "no submission was named; pass --submission": submission is None and decides,
         "--doubted lists the items of all submissions; remove --submission": doubted and submission is not None,
         "--item needs --drop, --restore or --correct": item and not decides,
         "--correct needs one --item, and neither --drop nor --restore": correct is not None and not is_one_item,
         "--reason needs --drop": reason and not drop,
-        "--sheet covers the whole campaign; remove the other options": sheet and (submission is not None or doubted),
+        "--sheet covers the whole campaign; remove the other options": sheet and lists_items,
         "--column needs --correct": column and correct is None,
         "--state and --page only choose what is shown; name items with --item": decides and (state or page > 1),
     }
@@ -72,7 +73,7 @@ def review(
             opened.restore(submission, item or None)
         _show_submissions(output, [opened.submission(submission)])
         return
-    if submission is None and not doubted:
+    if not lists_items:
         _show_submissions(output, opened.submissions(start=start, count=PAGE_ITEMS))
         output.note("to see the items, add --submission N or --doubted, or run: hydra-node dashboard")
         has_more = opened.totals()["submissions"] > start + PAGE_ITEMS

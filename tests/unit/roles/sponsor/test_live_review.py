@@ -169,5 +169,7 @@ def test_the_command_corrects_and_lists(texts: Delivery, ledger: ReviewStore, mo
     shown = run("--doubted")
     assert shown.index("anomaly 3") < shown.index("anomaly 2") and "cut off" in shown
     assert "text: my request" in shown and "text before the correction: request number 6" in shown
+    dropped = run("--state dropped")
+    assert "cut off" in dropped and "my request" not in dropped
     with pytest.raises(HydraError, match="no reason 'keep'"):
         run("--submission 2 --drop --reason keep")
