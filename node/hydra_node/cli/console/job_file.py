@@ -106,7 +106,7 @@ class JobFile:
         raise HydraError(
             f"{self.path} cannot set {key[:80]!r}",
             expected=f"a key that describes the job, such as {similar[0]}",
-            remedy="docs/reference/job-file.md lists the keys; anything else belongs on the command line",
+            remedy="docs/reference/job-file.md lists the keys; others belong under [spec] or on the command line",
         )
 
 

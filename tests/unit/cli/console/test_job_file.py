@@ -114,6 +114,7 @@ def test_only_a_changed_value_opens_another_job() -> None:
     ("content", "message"),
     [
         ("max_length = 8", "cannot set 'max_length'.*max-length"),
+        ("seats = 2", r"cannot set 'seats'.*\[spec\]"),
         ("dry-run = false", "cannot set 'dry-run'"),
         ('personal-data = "keep"', "cannot set 'personal-data'"),
         ("local = false", "cannot set 'local'"),
