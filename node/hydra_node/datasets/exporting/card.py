@@ -26,7 +26,8 @@ otherwise `unchecked`. Rows that were rejected, dropped or withdrawn are absent.
 """
 _RECORDING_CHECKS = """
 `votes_for` and `votes_against` count the listeners. `doubt` is a program's estimate, from 0 to 1, that something is
-wrong with a recording, and `fault` is its likeliest reason. A voice can identify its speaker despite the pseudonym.
+wrong with a recording, and `fault` is its likeliest reason. In a corrected row, these columns may refer to the
+earlier text. A voice can identify its speaker despite the pseudonym.
 """
 _SPLITS = """
 `train` and `test` share no speaker and no sentence. Any recordings in `other` share a speaker with one of them and a
