@@ -30,7 +30,8 @@ class Defaults:
     """Hyperparameters for a kind of job.
 
     `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
-    applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
+    applies up to MIN_STEPS and then falls with the square root of the number of steps. A batch below `short_job_batch`
+    is too noisy for that limit, and lowers it in proportion. `sample_grad_norm` is the
     typical L2 norm of one sample's gradient, where that is known. If there is a `max_lr`, a large batch raises
     the rate up to that. `optimizer` has the optimizer's name and any settings that differ from its usual ones.
     One machine's batch grows with the data up to `max_batch`; only a crowd's planner goes beyond that.
@@ -41,6 +42,7 @@ class Defaults:
     lr: float
     max_validation: int
     short_job_lr: float = 0.0
+    short_job_batch: int = 1
     sample_grad_norm: float = math.inf
     max_lr: float = 0.0
     max_batch: int = MAX_DEFAULT_BATCH
@@ -70,7 +72,8 @@ def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> De
     # Clips take so long that fewer steps would save one machine nothing, and larger batches learn less from each clip.
     if options.lora and options.lora <= muon.MAX_RANK:
         lr = min(3e-3, 1.15 / width)
-        return Defaults(5, 16, lr, 200, max_lr=2 * lr, max_batch=32, optimizer=MUON)
+        usual = Defaults(5, 16, lr, 200, max_lr=2 * lr, max_batch=32, optimizer=MUON)
+        return replace(usual, short_job_lr=2.4 * lr, short_job_batch=32)  # a crowd takes few steps; see decision 0220
     lr = min(2e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width)
     return Defaults(5, 16, lr, 200, max_lr=lr, max_batch=32)
 
@@ -170,6 +173,7 @@ def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, s
     if defaults.max_lr:
         lr_for_batch = min(lr_for_batch, max(defaults.lr, defaults.max_lr))
     lr_for_steps = defaults.short_job_lr * math.sqrt(min(1, MIN_STEPS / steps))
+    lr_for_steps *= min(1, batch / defaults.short_job_batch)
     lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
     warmup = min(steps // 10, 500)
     # A leader can leave out all others, and then only this limit bounds its lie. Far above the norm of an honest
