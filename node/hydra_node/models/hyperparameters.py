@@ -31,9 +31,9 @@ class Defaults:
 
     `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
     applies up to MIN_STEPS and then falls with the square root of the number of steps. A batch below `short_job_batch`
-    is too noisy for that limit, and lowers it in proportion. `sample_grad_norm` is the
-    typical L2 norm of one sample's gradient, where that is known. If there is a `max_lr`, a large batch raises
-    the rate up to that. `optimizer` has the optimizer's name and any settings that differ from its usual ones.
+    is too noisy for that limit, and lowers it in proportion. `sample_grad_norm` is the typical L2 norm of one sample's
+    gradient, where that is known. If there is a `max_lr`, a large batch raises the rate up to that. `optimizer` has
+    the optimizer's name and any settings that differ from its usual ones.
     One machine's batch grows with the data up to `max_batch`; only a crowd's planner goes beyond that.
     """
 
