@@ -93,7 +93,7 @@ def submit_and_buy(page: Page, campaign: Campaign, folder: Path) -> list[dict[st
     shows(page, "#submitted", "Handed to the validators")
     campaign.cancel()
     campaign.export(folder / "bought.parquet")
-    return pq.read_table(folder / "bought.parquet").to_pylist()
+    return pq.read_table(folder / "bought.parquet").drop_columns(["contributor_id", "review_result"]).to_pylist()
 
 
 def test_a_recording_is_heard_redone_and_sent_once_over_a_bad_link(
