@@ -31,7 +31,7 @@ MIN_SEATS = 4
 MIN_WORTH = 0.7
 """A crowd takes at most `1 / MIN_WORTH` times the passes of one machine.
 
-Further passes would not make up for a larger batch, because the model begins to memorize the samples. The limit also
+Further passes may not make up for a larger batch, because a repeated sample teaches less than a new one. The limit also
 bounds the extra work if only two trainers come.
 """
 SHORT_JOB_SECONDS = 600
