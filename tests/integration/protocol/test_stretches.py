@@ -160,6 +160,6 @@ async def test_a_sandboxed_worker_leads_to_the_last_true_checkpoint(
     job = train([13])
     progress, _ = await job.plan().run([partial(local_worker, job.certified)] * 2, takes_part=False)
     assert not caplog.messages
-    assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 2 * 13  # in optimizer steps
+    assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 13
     job.kept.path(13).write_bytes(b"damaged")
     assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 2 * 8

@@ -113,7 +113,7 @@ async def test_a_campaign_completes_without_its_sponsor_and_contributors(world: 
     async with online(world, "host") as host:
         cid = await Sponsor(host, client, quiet).build_dataset(campaign.id, Config(home=world.folder / "home"))
         root = await asyncio.to_thread(campaign_manifest.fetch_node, host.ipfs, cid)
-        (entry,) = campaign_manifest.Manifest.from_node(root).entries
+        (entry,) = campaign_manifest.Manifest.from_node(root.value).entries
     assert entry.submission == honest and len(entry.accepted) > 40
 
     skip_time(client, (lifecycle.RETENTION_DAYS + 1) * 86_400)
