@@ -162,4 +162,4 @@ async def test_a_sandboxed_worker_leads_to_the_last_true_checkpoint(
     assert not caplog.messages
     assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 13
     job.kept.path(13).write_bytes(b"damaged")
-    assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 2 * 8
+    assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 8
