@@ -37,7 +37,7 @@ MODULES = {
         "sklearn",
         "threadpoolctl",
     ),
-    Extra.VALIDATOR: (*_MODELS, "anyascii", "av", "sklearn"),
+    Extra.VALIDATOR: (*_MODELS, "anyascii", "av", "sklearn", "threadpoolctl"),
     Extra.GPU: ("pyopencl",),
 }
 """The top-level modules that each extra adds."""
