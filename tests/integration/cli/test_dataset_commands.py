@@ -63,7 +63,7 @@ def test_pull_and_remove(tmp_path: Path, dataset: str) -> None:
 
     run_json(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "folder"))
     loaded = datasets.load_dataset(str(tmp_path / "folder"), split="train", cache_dir=str(tmp_path / "cache"))
-    assert list(loaded["y"]) == [1, 1, 2] and "0x" + "2" * 40 in (tmp_path / "folder" / "README.md").read_text()
+    assert list(loaded["y"]) == [1, 1, 2] and "0x" + "2" * 40 not in (tmp_path / "folder" / "README.md").read_text()
 
     used = BlockStore(tmp_path / "nodes" / "me" / "store").usage().size
     assert run_json(tmp_path, "data", "remove", dataset)[0]["size"] == used > 0
