@@ -36,7 +36,7 @@ class _Part:
         return isinstance(self.data, sharded.CampaignDataset) and self.data.has_recordings
 
     def rows(self, combined: Sequence[Column], speaker_column: str = "") -> Iterator[Row]:
-        """Yield the rows under the names and class numbers of the `combined` columns.
+        """Yield this source's rows, with the column names and class indices of the `combined` dataset.
 
         A speaker whom a contributor has named becomes a pseudonym, as in the export of a campaign. The pseudonym of
         the contributor fills any gap in the `speaker_column`, if that is named.

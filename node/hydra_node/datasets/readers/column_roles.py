@@ -78,7 +78,10 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str], 
 
 
 def _refuse_unread_files(profiles: Profiles) -> None:
-    """Without its recordings, a table of speech would pass for plain text. No missing file may change the task."""
+    """Raise InvalidDataError if a column mostly names photos or recordings that could not be read.
+
+    A table of speech whose recordings are missing would otherwise be trained on as plain text.
+    """
     for name, profile in profiles.items():
         if 2 * profile.counts["unread file"] > profile.scalars:
             raise InvalidDataError(

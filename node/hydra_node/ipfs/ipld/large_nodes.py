@@ -67,7 +67,7 @@ def split(node: Mapping[str, dag.Node], put: Callable[[dag.Node], Cid], keep: Co
 
 
 def _divide(elements: Sequence[dag.Node]) -> Iterator[list[dag.Node]]:
-    """Yield the runs of elements whose encodings end within the same stretch of `_PART_BYTES`."""
+    """Divide a list into consecutive parts, each of which takes about `_PART_BYTES` when it is encoded."""
     ends = list(accumulate(len(dag.encode(element)) for element in elements))
     for _, indices in groupby(range(len(elements)), key=lambda index: ends[index] // _PART_BYTES):
         yield [elements[index] for index in indices]

@@ -88,7 +88,7 @@ class ClipDoubt(NamedTuple):
 
 @dataclass(frozen=True)
 class _Norm:
-    """What to expect of a measure of which a low value is bad.
+    """The normal range of one measure of a recording's quality. A value far below that range suggests a fault.
 
     Attributes:
         typical: The value that is assumed until a campaign has a few clips.

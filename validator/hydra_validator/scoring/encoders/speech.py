@@ -50,7 +50,10 @@ class SpeechEncoder:
         return cls(view, models, transcript_classes(view, reference) if models.encoder else {})
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Encode items. Each row is independent of the others. A transcript affects only the label."""
+        """Reduce each recording to one row of the features by which validators compare recordings.
+
+        A row does not depend on the other items. An item's transcript affects only the label of its row.
+        """
         starts = range(0, max(1, len(items)), _AT_ONCE)
         return Rows.join([self._encode(items[start : start + _AT_ONCE]) for start in starts])
 

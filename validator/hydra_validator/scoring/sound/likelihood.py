@@ -58,11 +58,15 @@ class SentenceScorer:
 
     @classmethod
     def load(cls, files: Mapping[str, bytes], languages: Sequence[str]) -> Self:
-        """Build a scorer from the contents of a Whisper's files, by name, and a campaign's ISO 639 language codes.
+        """Load a Whisper model that estimates whether a recording says its sentence.
 
         This turns off torch's oneDNN backend for the whole process. Its cached kernels for each length of clip would
         take hundreds of megabytes, and save no time. It also limits torch to one thread, because threads spin while
         they wait for each other. On a busy machine, two took several times the CPU time of one.
+
+        Args:
+            files: The contents of config.json, model.safetensors and tokenizer.json, by file name.
+            languages: The campaign's ISO 639 codes. The first that Whisper knows is used, or else Swahili.
 
         Raises:
             UnsupportedModelError: The files are not those of a Whisper model.

@@ -158,6 +158,7 @@ class MediaFiles:
         """
         namesakes = self._index(folder).get(unicodedata.normalize("NFC", written.name), [])
         folders = written.parts[-2::-1]
+        # `commonprefix` compares lists of folder names here, so it cannot cut a name in two.
         shared = {each: len(os.path.commonprefix([each.parts[-2::-1], folders])) for each in namesakes}  # noqa: RUF071
         is_relative = bool(folders) and not PureWindowsPath(cell).root and "://" not in cell
         most = max([int(is_relative), *shared.values()])

@@ -43,7 +43,11 @@ class CampaignFailedError(HydraError):
 
 
 class _Received(NamedTuple):
-    """A campaign's review after an update, with the IDs of the `screened` submissions and any final `scores`."""
+    """What a sponsor's node holds of a campaign after it has fetched the latest submissions.
+
+    `screened` has the IDs of the submissions that are stored, and whose texts have been checked for personal data.
+    `scores` has the validators' final result, and is None while the campaign is open.
+    """
 
     policy: CampaignPolicy
     delivery: Delivery

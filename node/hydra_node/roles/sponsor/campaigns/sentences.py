@@ -109,7 +109,7 @@ def _script_of(character: str) -> str:
 
 
 def _has_abbreviation(text: str) -> bool:
-    """Return whether a sentence has an acronym, a shortened word or a symbol, which is spoken unlike it is written."""
+    """Return whether a sentence has an acronym, abbreviation or symbol. People read those aloud in different ways."""
     has_acronym = not text.isupper() and any(map(str.isupper, re.findall(r"\w{2,}", text)))
     has_symbol = any(unicodedata.category(each) in ("Sc", "Sm", "So") or each in _SPOKEN_PUNCTUATION for each in text)
     return has_acronym or has_symbol or bool(_DOTTED.search(text))
