@@ -75,9 +75,8 @@ class Gateway(WebServer):
     @cached_property
     def _service_worker(self) -> bytes:
         """The script that starts static/offline.js. It changes with any of the page's files, scripts and headers."""
-        files = {f"/static/{name}": each for name, each in self._files.items() if each.suffix in _OFFLINE_SUFFIXES}
-        files["/"] = self._files["index.html"]
-        contents = {path: file.read_bytes() for path, file in files.items()} | self._scripts
+        files = {f"/static/{name}": each for name, each in self._files.items() if name.endswith(_OFFLINE_SUFFIXES)}
+        contents = files | {"/": self._files["index.html"]} | self._scripts
         digest = hashlib.sha256(msgspec.json.encode([contents, HEADERS], order="sorted")).hexdigest()
         shell = msgspec.json.encode({"version": f"hydra-shell-{digest}", "paths": sorted(contents)})
         return b'self.shell = %b; importScripts("/static/offline.js");' % shell

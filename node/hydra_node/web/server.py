@@ -5,6 +5,7 @@ import contextlib
 import logging
 import socket
 import ssl
+import zlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import cached_property
@@ -296,13 +297,18 @@ class WebServer:
             self._sockets.pop(request.protocol.client_socket, None)
 
     async def _static(self, request: web.Request) -> web.StreamResponse:
-        path = self._files.get(request.match_info.get("name", "index.html"))
-        if path is None:
+        """Serve a file from memory. Reading the disk would wait for a thread, behind a whole class's uploads."""
+        name = request.match_info.get("name", "index.html")
+        content = self._files.get(name)
+        if content is None:
             raise web.HTTPNotFound(text="Page not found.")
-        return web.FileResponse(path, headers={"Content-Type": _TYPES[path.suffix]})
+        headers = {"Content-Type": _TYPES[Path(name).suffix], "ETag": f'"{zlib.crc32(content):x}"'}
+        if request.headers.get(hdrs.IF_NONE_MATCH) == headers["ETag"]:
+            raise web.HTTPNotModified(headers=headers)
+        return web.Response(body=content, headers=headers)
 
     @cached_property
-    def _files(self) -> dict[str, Path]:
-        """The static files by name, so that the path of a request never reaches the file system."""
+    def _files(self) -> dict[str, bytes]:
+        """The contents of the static files by name, so that the path of a request never reaches the file system."""
         found = [path for path in self._folder.rglob("*") if path.suffix in _TYPES]
-        return {path.relative_to(self._folder).as_posix(): path for path in found}
+        return {path.relative_to(self._folder).as_posix(): path.read_bytes() for path in found}
