@@ -6,8 +6,8 @@ Use a `Client` to buy or sell data and training, or `Swarm` to train from your o
 Each package imports only from those below it:
 
     cli        the `hydra-node` program
+    dashboard  the web page that shows jobs and campaigns, and from which an organizer runs a network
     hosting    a network that one machine hosts for a group
-    dashboard  the web page that shows jobs, campaigns and this machine
     gateway    the web page through which browsers contribute
     client     the Python API: `Client` and its handles
     web        the HTTP server of both pages

@@ -220,6 +220,7 @@ class Plan(Event, frozen=True, kw_only=True):
         gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
         samples_per_s: The speed of one core of this machine, on which the times rest.
         baseline: The best free model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
+        larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
         appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
         rate_wei: The pay for each certified sample.
         cost_wei: What the sponsor spends if the job completes, with all fees.
@@ -237,6 +238,7 @@ class Plan(Event, frozen=True, kw_only=True):
     micro_batch: int
     samples_per_s: float
     baseline: dict[str, Any] | None = None
+    larger_models: dict[str, float] = {}
     appendix: str = ""
     rate_wei: int | None = None
     cost_wei: int | None = None
@@ -376,13 +378,9 @@ class AwaitingFunds(Event, frozen=True):
 
 
 class DashboardStarted(Event, frozen=True, tag="dashboard"):
-    """The dashboard is served at `url`, which contains an access token unless there is a password.
-
-    `review_url` also lets its holder review the campaigns of local wallets. It is empty if there is a password.
-    """
+    """The dashboard is served at `url`. Whoever has this link can use the dashboard, so keep it secret."""
 
     url: str
-    review_url: str
 
 
 class GatewayStarted(Event, frozen=True, tag="gateway"):

@@ -1,20 +1,31 @@
 """The JSON of the dashboard's pages. Amounts end in `_wei`, and are strings: JavaScript would round them."""
 
+from collections.abc import Sequence
+from dataclasses import asdict
 from typing import Any
+
+import msgspec
 
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.daemon.earnings import Earning, earnings_of
 from hydra_node.dashboard import training
+from hydra_node.dashboard.actions import Action
+from hydra_node.dashboard.tasks import TaskStatus
 from hydra_node.dashboard.view import ChainView
 from hydra_node.errors import printable
+from hydra_node.evaluation.results import Outcome
+from hydra_node.events import Plan
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.queue import reveal_deadline
+from hydra_node.protocol.campaigns.queue import intake_of, reveal_deadline
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.roles.contributor.status import submission_status
+from hydra_node.roles.participant.computers import Computer
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from hydra_node.roles.sponsor.jobs.choices import quick_and_overnight
 
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
@@ -30,6 +41,7 @@ def overview(view: ChainView) -> dict[str, Any]:
     campaigns = sorted(view.projection.campaigns, reverse=True)[:MAX_CAMPAIGNS]
     return {
         "jobs": [_status(view, number) | training.row(view, number) for number in jobs[:MAX_JOBS] + own[:MAX_JOBS]],
+        "scored_jobs": training.scored_jobs(view),
         "campaigns": [_status(view, number) | _campaign_row(view, number) for number in campaigns],
     }
 
@@ -37,7 +49,7 @@ def overview(view: ChainView) -> dict[str, Any]:
 def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
     """Return the page of a training job or a campaign, or None if there is no such job."""
     if number in view.projection.trainings:
-        return _status(view, number) | training.details(view, number)
+        return _status(view, number) | training.details(view, number) | {"scored_jobs": training.scored_jobs(view)}
     if number in view.projection.campaigns:
         return _status(view, number) | _campaign_row(view, number) | _campaign_details(view, number)
     return None
@@ -59,6 +71,22 @@ def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
     }
 
 
+def task(action: Action, status: TaskStatus) -> dict[str, Any]:
+    """Return a task's status, and under the key `action` the fields of its form."""
+    described = msgspec.structs.asdict(status) | {"action": action}
+    if outcome := status.result.get("outcome"):
+        described["result"] = {"outcome": training.describe_outcome(msgspec.convert(outcome, Outcome))}
+    return described
+
+
+def choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[dict[str, Any]]:
+    """Return the quick and the overnight choice for some `computers`, if the task with this `status` has a plan."""
+    if status is None or "plan" not in status.result:
+        return []
+    plan = msgspec.convert(status.result["plan"], Plan)
+    return [each._asdict() for each in quick_and_overnight(plan, computers)]
+
+
 def _earning(earning: Earning) -> dict[str, Any]:
     return {"wallet": earning.wallet, "paid_wei": str(earning.paid_wei), "pending_wei": str(earning.pending_wei)}
 
@@ -76,6 +104,7 @@ def _status(view: ChainView, number: int) -> dict[str, Any]:
         "ended": printable(end_reason(view.history, number)[:300]) if job.ended_at else "",
         "ended_at": job.ended_at,
         "work_end": job.work_end,
+        "is_open": not (job.ended_at or job.canceled_at) and (not job.started_at or view.now < job.work_end),
     }
 
 
@@ -85,7 +114,27 @@ def _policy(view: ChainView, number: int) -> CampaignPolicy | None:
 
 def _campaign_row(view: ChainView, number: int) -> dict[str, Any]:
     policy = _policy(view, number)
-    return {"title": policy and policy.title, "count": len(_submission_ids(view, number))}
+    job = view.projection.jobs[number]
+    return {
+        "title": policy and policy.title,
+        "count": len(_submission_ids(view, number)),
+        "items": intake_of(view.history, number).items,
+        "items_wanted": policy and policy.wanted_items(job.reward - job.validator_fee),
+    }
+
+
+def _contributions(view: ChainView, number: int) -> dict[str, Any] | None:
+    """Return what a campaign keeps by person and by group, or None if this machine has not fetched the campaign."""
+    delivery = view.reviews.delivery(number)
+    if delivery is None:
+        return None
+    review = Review(delivery, view.reviews, view.names)
+    people = sorted(review.people(), key=lambda each: -each.kept)
+    return {
+        "has_recordings": delivery.has_recordings,
+        "people": [asdict(each) | {"name": view.name(each.contributor or each.invitation)} for each in people],
+        "groups": review.groups()[:MAX_GROUPS],
+    }
 
 
 def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
@@ -102,6 +151,8 @@ def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
             rows.get(entry.id, {}).update(verdict)
     return {
         "can_review": bool(result if job.ended_at else job.started_at) and job.sponsor in view.wallets,
+        "contributions": _contributions(view, number),
+        "has_wants": bool(policy and policy.wants),
         "awarded_wei": str(result.total if result else 0),
         "groups": [group._asdict() for group in groups[:MAX_GROUPS]],
         "submissions": list(rows.values()),

@@ -1,14 +1,8 @@
-"""The routes through which a sponsor reviews a campaign. They read submissions, so a login is not enough.
-
-A browser sends the session's cookie to every port of this machine, including another user's server, and the login URL
-appears in the list of processes when a browser is opened. So these routes also need a key, which is only printed. The
-page keeps it in the storage of its own origin, and sends it in a header, which other sites cannot do.
-"""
+"""The routes through which a sponsor looks at a campaign's items, and drops, restores or corrects them."""
 
 import asyncio
-import hmac
-from collections.abc import Callable, Container
-from dataclasses import asdict, dataclass, field
+from collections.abc import Callable, Container, Mapping
+from dataclasses import asdict, dataclass
 from enum import StrEnum, auto
 from typing import Annotated, Any
 
@@ -22,8 +16,6 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ItemVerdict, ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, Screen, unscreened
 from hydra_node.roles.sponsor.campaigns.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
-
-KEY_HEADER = "X-Review-Key"
 
 
 class _Action(StrEnum):
@@ -50,11 +42,11 @@ class _Selection(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class ReviewDesk:
-    """Serves the campaigns whose sponsor is among the local `wallets`. Without a `key`, it refuses everybody."""
+    """Serves the campaigns whose sponsor is among the local `wallets`. `names` says who is behind each address."""
 
     ledger: ReviewStore
     wallets: Callable[[], Container[str]]
-    key: str = field(repr=False)
+    names: Callable[[], Mapping[str, str]]
 
     def routes(self) -> list[web.RouteDef]:
         path = "/jobs/{job:[0-9]{1,18}}/review"
@@ -79,33 +71,28 @@ class ReviewDesk:
         return web.json_response({})
 
     def _authorize(self, request: web.Request) -> Delivery:
-        if not self.key:
-            raise web.HTTPForbidden(text="A dashboard with a password can be shared, so it offers no review.")
-        given = request.headers.get(KEY_HEADER, "")
-        if not (given.isascii() and hmac.compare_digest(given, self.key)):
-            raise web.HTTPForbidden(
-                text="To review data, open the link for sponsors that hydra-node dashboard printed."
-            )
         campaign = int(request.match_info["job"])
         delivery = self.ledger.delivery(campaign)
         if delivery is None:
-            raise web.HTTPNotFound(text=f"To fetch the data first, run: hydra-node campaign review {campaign}")
+            command = f"hydra-node campaign review {campaign}"
+            raise web.HTTPNotFound(text=f"This computer has not fetched the data yet. If this lasts, run: {command}")
         if delivery.sponsor not in self.wallets():
             raise web.HTTPForbidden(text="Only a campaign's sponsor can review it.")
         return delivery
 
     def _page(self, delivery: Delivery, selection: _Selection) -> dict[str, Any]:
-        review = Review(delivery, self.ledger)
+        review = Review(delivery, self.ledger, self.names())
         number = selection.submission
         shows_items = number is not None or selection.doubted
         items = review.items(number, state=selection.state, start=selection.start) if shows_items else []
         submissions = [] if shows_items else review.submissions(start=selection.start, count=PAGE_ITEMS)
         if number is not None:
             submissions.append(review.submission(number))
+        names = {each.submission: review.name_of(review.submission(each.submission).contributor) for each in items}
         return {
             "totals": review.totals(),
-            "submissions": [_submission(each) for each in submissions],
-            "items": [_item(delivery, each) for each in items],
+            "submissions": [_submission(each) | {"name": review.name_of(each.contributor)} for each in submissions],
+            "items": [_item(delivery, each) | {"name": names[each.submission]} for each in items],
             "has_recordings": delivery.has_recordings,
             "classes": {name: column.names for name, column in correctable_columns(delivery.columns).items()},
             "page_size": PAGE_ITEMS,

@@ -1,35 +1,39 @@
-"""The dashboard's routes and its login.
+"""The dashboard's routes, and who may use them.
 
-The dashboard names local wallets and downloads models, so it needs a secret: a random token in the URL on loopback,
-and a password otherwise. Logging in starts a session that lasts until the process exits.
+Whoever has the key can act as the organizer, so the key must reach nobody else. It is in the fragment of the page's
+link, which a browser never sends. The page keeps it in the storage of its own origin, and shows it in a header, which
+no other site can make a browser do. A cookie would not serve: browsers send it to every port of a computer, including
+that of another user's server.
 """
 
 import asyncio
 import hmac
-import secrets
-import time
 from pathlib import Path
 from typing import Any
 
 import msgspec
-from aiohttp import hdrs, web
+from aiohttp import BodyPartReader, hdrs, web
 from aiohttp.typedefs import Handler
 
-from hydra_node.client.volunteer import Volunteer
-from hydra_node.dashboard import pages
-from hydra_node.dashboard.exports import Exporter
+from hydra_node.client.client import Client
+from hydra_node.dashboard import commands, pages, uploads
+from hydra_node.dashboard.actions import AnyAction
+from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewDesk
+from hydra_node.dashboard.tasks import Task, TaskRunner
 from hydra_node.dashboard.view import Watcher
+from hydra_node.errors import HydraError
+from hydra_node.hosting.network import HostedNetwork
+from hydra_node.system import filesystem
 from hydra_node.web.server import WebServer
 
-FAILED_LOGIN_DELAY = 1.0
 _STATIC = Path(__file__).parent / "static"
-_PUBLIC_PATHS = ("/login", "/static/")
+_PATHS_WITHOUT_KEY = ("/static/", "/downloads/")
 _HEADERS = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
         "media-src data:; "
-        "base-uri 'none'; form-action 'self'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
     ),
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cache-Control": "no-store",
@@ -37,95 +41,123 @@ _HEADERS = {
 
 
 class Dashboard(WebServer):
-    """The dashboard's web application. Its page asks for the overview, one job or this machine every second."""
+    """The dashboard's web application, which acts as the `client` for whoever shows the `key`."""
 
-    def __init__(
-        self, watcher: Watcher, exporter: Exporter, volunteer: Volunteer, reviews: ReviewDesk, secret: str
-    ) -> None:
-        self._volunteer = volunteer
+    def __init__(self, client: Client, watcher: Watcher, runner: TaskRunner, reviews: ReviewDesk, key: str) -> None:
+        self._client = client
+        self._network = HostedNetwork(client)
         self._watcher = watcher
-        self._exporter = exporter
-        self._secret = secret.encode()
-        self._session = secrets.token_urlsafe(32)
-        self._next_attempt = 0.0
-        self._rendering = asyncio.Lock()
-        job = "/jobs/{job:[0-9]{1,18}}"
+        self._runner = runner
+        self._key = key.encode()
+        self._client_in_use = asyncio.Lock()  # neither the client nor the network is thread-safe
         routes = [
-            web.get("/login", self._login),
-            web.post("/login", self._login),
             web.get("/jobs", self._page),
-            web.get(job, self._page),
-            web.post(f"{job}/model", self._export),
-            web.get(f"{job}/model.zip", self._download),
+            web.get("/jobs/{job:[0-9]{1,18}}", self._page),
             web.get("/machine", self._page),
-            web.post("/machine/{action:pause|snooze|resume}", self._control),
+            web.get("/group", self._group),
+            web.post("/commands", self._command),
+            web.post("/tasks", self._start_task),
+            web.delete("/tasks/{task}", self._delete_task),
+            web.get("/downloads/{task}/{ticket}", self._download),
             *reviews.routes(),
         ]
-        super().__init__(_STATIC, _HEADERS, routes, self._require_session)
-
-    async def _page(self, request: web.Request) -> web.StreamResponse:
-        async with self._rendering:
-            data = await asyncio.to_thread(self._render, request.path, request.match_info.get("job", ""))
-        return web.Response(body=msgspec.json.encode(data), content_type="application/json")
-
-    def _render(self, path: str, job: str) -> dict[str, Any]:
-        view = self._watcher.poll(overview=not job)
-        chain = {"id": view.chain_id, "now": view.now, "currency": view.currency}
-        if path == "/machine":
-            return {"chain": chain, "page": pages.machine(view, self._volunteer.status())}
-        if not job:
-            return {"chain": chain, "page": pages.overview(view)}
-        page = pages.job_page(view, int(job))
-        if page is not None:
-            page["export"] = self._exporter.status(int(job))
-        return {"chain": chain, "page": page}
-
-    async def _control(self, request: web.Request) -> web.StreamResponse:
-        match request.match_info["action"]:
-            case "pause":
-                await asyncio.to_thread(self._volunteer.pause)
-            case "snooze":
-                await asyncio.to_thread(self._volunteer.pause, hours=1)
-            case "resume":
-                await asyncio.to_thread(self._volunteer.resume)
-        return web.json_response({})
-
-    async def _export(self, request: web.Request) -> web.StreamResponse:
-        self._exporter.start(int(request.match_info["job"]))
-        return web.json_response({})
-
-    async def _download(self, request: web.Request) -> web.StreamResponse:
-        path = self._exporter.archive(int(request.match_info["job"]))
-        return web.FileResponse(path, headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{path.name}"'})
+        super().__init__(_STATIC, _HEADERS, routes, self._require_key)
 
     @web.middleware
-    async def _require_session(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if request.method != hdrs.METH_GET and hdrs.ORIGIN not in request.headers:
-            raise web.HTTPForbidden(text="Cross-origin request rejected.")
-        cookie = request.cookies.get(_cookie_name(request), "")
-        if request.path.startswith(_PUBLIC_PATHS) or hmac.compare_digest(cookie.encode(), self._session.encode()):
+    async def _require_key(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        shown = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ").encode(errors="replace")
+        if request.path == "/" or request.path.startswith(_PATHS_WITHOUT_KEY) or hmac.compare_digest(shown, self._key):
             return await handler(request)
-        if request.path == "/":
-            raise web.HTTPSeeOther("/login")
-        raise web.HTTPUnauthorized(text="Not logged in. Open the URL printed by hydra-node dashboard.")
+        raise web.HTTPUnauthorized(text="This link is incomplete, or out of date.")
 
-    async def _login(self, request: web.Request) -> web.StreamResponse:
-        """Show the form, or check a secret. After a wrong one, all attempts are refused for a moment."""
-        form = await request.post()
-        given = request.query.get("secret") or str(form.get("password", ""))
-        if not given:
-            return web.FileResponse(_STATIC / "login.html")
-        if time.monotonic() < self._next_attempt:
-            raise web.HTTPTooManyRequests(text="Too many failed logins. Try again.", headers={hdrs.RETRY_AFTER: "1"})
-        if not hmac.compare_digest(given.encode(), self._secret):
-            self._next_attempt = time.monotonic() + FAILED_LOGIN_DELAY
-            raise web.HTTPSeeOther("/login?wrong")
-        response = web.HTTPSeeOther("/")
-        response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
-        raise response
+    # What the page shows
+
+    async def _page(self, request: web.Request) -> web.StreamResponse:
+        return _json(await asyncio.to_thread(self._render, request.path, request.match_info.get("job", "")))
+
+    def _render(self, path: str, job: str) -> dict[str, Any]:
+        # The tasks come first. One that has opened a job is then never seen before the chain has that job.
+        found = self._runner.tasks()
+        tasks = {
+            name: pages.task(action, status) | self._download_of(task) for name, (task, action, status) in found.items()
+        }
+        with self._watcher.looking(overview=not job) as view:
+            if path == "/machine":
+                page: dict[str, Any] | None = pages.machine(view, self._client.volunteer.status())
+            else:
+                page = pages.job_page(view, int(job)) if job else pages.overview(view)
+            chain = {"id": view.chain_id, "now": view.now, "currency": view.currency, "is_hosted": view.is_hosted}
+        return {"chain": chain, "page": page, "tasks": tasks}
+
+    async def _group(self, request: web.Request) -> web.StreamResponse:
+        def describe() -> dict[str, Any]:
+            group = describe_group(self._client, self._network, with_members="members" in request.query)
+            status = Task(self._runner.folder / "train").status()
+            return group | {"choices": pages.choices(status, group["computers"])}
+
+        async with self._client_in_use:
+            return _json(await asyncio.to_thread(describe))
+
+    # What the page does
+
+    async def _command(self, request: web.Request) -> web.StreamResponse:
+        command = _decode(await request.read(), commands.Command)
+        async with self._client_in_use:
+            return _json(await asyncio.to_thread(commands.run, command, self._client, self._network))
+
+    async def _start_task(self, request: web.Request) -> web.StreamResponse:
+        """Take a multipart form whose first part is an action as JSON, and whose other parts are its files."""
+        if request.content_type != "multipart/form-data" or request.content_length is None:
+            raise HydraError("the request is not a form of a known size")
+        form = await request.multipart()
+        first = await form.next()
+        action = _decode(await first.read() if isinstance(first, BodyPartReader) else b"", AnyAction)
+        if action.needs_host and self._client.session.host_key is None:
+            raise HydraError("the dashboard spends nothing on a public chain", remedy="use the command line")
+        with filesystem.scratch_folder(".upload-", self._runner.folder) as scratch:
+            files = filesystem.private_directory(scratch.resolve() / "files")
+            count = await uploads.receive(form, request.content_length, files)
+            self._runner.start(action, files if count else None)
+        return _json({})
+
+    async def _delete_task(self, request: web.Request) -> web.StreamResponse:
+        await asyncio.to_thread(self._runner.delete, self._named_task(request))
+        return _json({})
+
+    def _named_task(self, request: web.Request) -> Task:
+        found = self._runner.tasks().get(request.match_info["task"])  # so that no path is built from the request
+        if found is None:
+            raise web.HTTPNotFound(text="There is no such task.")
+        return found[0]
+
+    # Downloads. A link cannot show the key in a header, so it has a ticket that opens this one file and nothing else.
+
+    def _ticket(self, task_name: str) -> str:
+        return hmac.digest(self._key, task_name.encode(errors="replace"), "sha256").hex()
+
+    def _download_of(self, task: Task) -> dict[str, Any]:
+        archive = task.archive()
+        if archive is None:
+            return {}
+        name = task.folder.name
+        return {"download": {"url": f"/downloads/{name}/{self._ticket(name)}", "size": archive.stat().st_size}}
+
+    async def _download(self, request: web.Request) -> web.StreamResponse:
+        shown = request.match_info["ticket"].encode(errors="replace")
+        is_valid = hmac.compare_digest(shown, self._ticket(request.match_info["task"]).encode())
+        path = self._named_task(request).archive() if is_valid else None
+        if path is None:
+            raise web.HTTPNotFound(text="This download is out of date. Start it again from the page.")
+        return web.FileResponse(path, headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{path.name}"'})
 
 
-def _cookie_name(request: web.Request) -> str:
-    """Return a per-port cookie name. Browsers share cookies across ports, so dashboards would log each other out."""
-    port = request.host.rpartition(":")[2]
-    return f"hydra-{port if port.isdecimal() else 80}"
+def _json(data: object) -> web.StreamResponse:
+    return web.Response(body=msgspec.json.encode(data), content_type="application/json")
+
+
+def _decode(body: bytes | bytearray, kind: Any) -> Any:
+    """Return JSON as a `kind`. A form sends its numbers as texts. Raises HydraError."""
+    try:
+        return msgspec.json.decode(body, type=kind, strict=False)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise HydraError(f"invalid request: {error}") from None

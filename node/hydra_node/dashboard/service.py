@@ -1,88 +1,105 @@
-"""A whole dashboard: its page, and the node through which it reads jobs and downloads models."""
+"""A whole dashboard: its page, the peer through which it reads jobs, and the loop that keeps its tasks going."""
 
 import asyncio
 import contextlib
-import ipaddress
+import logging
 import secrets
+import ssl
 from collections.abc import Sequence
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
+from typing import NoReturn
 
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
-from hydra_node.dashboard.exports import Exporter
+from hydra_node.dashboard.actions import ExportModel
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
+from hydra_node.dashboard.tasks import TaskRunner, TaskState
+from hydra_node.dashboard.training import is_trained
 from hydra_node.dashboard.view import Watcher
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
+from hydra_node.gateway.server import link, load_certificate
+from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.p2p.host import parse_listen
+from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
-from hydra_node.system import terminal
+from hydra_node.system import filesystem
 from hydra_node.system.spelling import api_function
 
-WEB = "127.0.0.1:8470"
-MIN_PASSWORD_LENGTH = 12
+WEB = "127.0.0.1:0"
+"""A free port on loopback. On a known one, another user of the computer could pose as the page while it is down."""
+TASK_CHECK_SECONDS = 2.0
+
+_log = logging.getLogger(__name__)
 
 
 @api_function
-def run_dashboard(
-    client: Client, *, web: str = WEB, password_file: Path | None = None, keystores: Sequence[Path] = ()
-) -> Operation[None]:
-    """Serve the dashboard in the background until it is canceled. The event `DashboardStarted` has its URL.
+def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] = ()) -> Operation[None]:
+    """Serve the dashboard in the background until it is canceled. The event `DashboardStarted` has its secret link.
 
     Args:
-        client: The dashboard takes over the node of its wallet, which need not exist. Name one that does not train.
-        web: HOST:PORT of the page.
-        password_file: A file with the page's password, which is required off loopback.
+        client: Whose jobs the dashboard shows. On a hosted network, the dashboard also acts as this client.
+        web: HOST:PORT of the page. Anywhere but on loopback, it is served with HTTPS and a certificate of its own.
         keystores: The directories of the wallets to show by name. Default: the client's.
     """
     address, port = parse_listen(web)
-    password = read_web_password(address, password_file)
-    secret = password or secrets.token_urlsafe(24)
-    review_key = "" if password else secrets.token_urlsafe(24)
+    key = secrets.token_urlsafe(24)  # new for each run, so that a key which has leaked expires
     session = client.session
     wallets = partial(session.wallet_names, keystores)
     home = session.config.home
     chain = session.connect(signing=False, daemon=True)
-    reviews = ReviewDesk(ReviewStore.of(home, chain), wallets, review_key)
+    chain.history.refresh()
+    # A host that restores a backup gives the later numbers to other jobs, which must not get these jobs' models.
+    restores = [each.lost_hash[-8:] for each in chain.history.rollbacks[-1:]]
+    folder = filesystem.private_directory(home / "dashboard" / "-".join([network_name(chain), *restores]))
+    tls: ssl.SSLContext | None = None
+    if not ip_address(address).is_loopback:
+        tls = load_certificate(ensure_certificate(folder / "page.pem", "hydra.local"), None)
 
     async def serve(report: Listener) -> None:
         async with contextlib.AsyncExitStack() as stack:
-            host, _ = await stack.enter_async_context(WalletNode(session).exclusive(chain))
+            host = await stack.enter_async_context(WalletNode(session).guest(chain))
             chain.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
-            watcher = Watcher(chain, host.ipfs, wallets, home)
-            stack.callback(watcher.close)
-            exporter = Exporter(chain, host.ipfs, host.directory / "export", home)
-            stack.push_async_callback(exporter.aclose)
-            server = Dashboard(watcher, exporter, client.volunteer, reviews, secret)
-            async with server.running(address, port) as chosen:
-                shown = f"[{address}]" if ":" in address else address
-                url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")
-                text = f"press Ctrl-C to stop; the dashboard is at {url}"
-                review_url = "" if password else f"{url}#key={review_key}"
-                if password:
-                    text += "\nanyone with the password has access; traffic is unencrypted unless you add a TLS proxy"
-                else:
-                    text += f"\nthe link for sponsors, with which you can also review data, is {review_url}"
-                report(DashboardStarted(text, url, review_url))
-                await asyncio.Event().wait()
+            watcher = stack.enter_context(contextlib.closing(Watcher(chain, host.ipfs, wallets, home)))
+            runner = stack.enter_context(contextlib.closing(TaskRunner(folder, session.config.environment())))
+            reviews = ReviewDesk(ReviewStore.of(home, chain), wallets, watcher.names)
+            server = Dashboard(client, watcher, runner, reviews, key)
+            async with server.running(address, port, tls) as chosen:
+                url = f"{link(address, chosen, secure=tls is not None)}#key={key}"
+                report(DashboardStarted(f"press Ctrl-C to stop; the dashboard is at {url}", url))
+                await _keep_tasks_going(runner, watcher)
 
     return session.start(serve, daemon=chain)
 
 
-def read_web_password(address: str, file: Path | None) -> str:
-    """Return the dashboard password, which may be omitted ("") only on loopback. Raises HydraError."""
-    content = file.read_bytes() if file else b""
-    password = content.decode(terminal.encoding_of(content)).strip()
-    if ipaddress.ip_address(address).is_loopback and file is None:
-        return ""
-    if len(password) < MIN_PASSWORD_LENGTH:
-        raise HydraError(
-            f"the dashboard at {address} needs a password",
-            expected=f"at least {MIN_PASSWORD_LENGTH} characters",
-            remedy="pass --web-password-file, or listen on 127.0.0.1",
-        )
-    return password
+async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher) -> NoReturn:
+    """Resume interrupted tasks, and export each job that the page has started, whether or not the page is open."""
+    while True:
+        try:
+            runner.resume_interrupted()
+            for export in await asyncio.to_thread(_due_exports, runner, watcher):
+                runner.start(export)
+        except (HydraError, OSError) as error:
+            _log.warning("the dashboard's tasks are delayed: %s", error)
+        await asyncio.sleep(TASK_CHECK_SECONDS)
+
+
+def _due_exports(runner: TaskRunner, watcher: Watcher) -> list[ExportModel]:
+    """Return the exports to start: the first when training is over, and another when the job's audit is final."""
+    due = []
+    for _, action, status in runner.tasks().values():
+        if not isinstance(action, ExportModel) or status.state is TaskState.RUNNING:
+            continue
+        is_waiting = status.state is TaskState.WAITING
+        if not is_waiting and (action.has_job_ended or status.result.get("is_final")):
+            continue
+        with watcher.looking(overview=True) as view:
+            job = view.projection.jobs.get(action.number)
+            if job and (job.ended_at or (is_waiting and is_trained(view, action.number))):
+                due.append(ExportModel(number=action.number, has_job_ended=bool(job.ended_at)))
+    return due

@@ -13,9 +13,10 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model, job_title, parse_published
 from hydra_node.dashboard.view import ChainView
+from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.evaluation import outcome_text, validation_text
 from hydra_node.evaluation.curve import Criterion, ValidationCurve
-from hydra_node.evaluation.results import MIN_ROWS, Outcome
+from hydra_node.evaluation.results import MIN_ROWS, Assessment, Outcome, Slice, SliceKind
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -29,6 +30,7 @@ from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.web.cache import Loaded
 
 MAX_TRAINERS = 200
+MAX_SCORED_JOBS = 50
 MAX_FALSE_STEPS = 20
 PAGE_SEGMENTS, ROW_SEGMENTS = 32, 4
 """Bound the segments that are read for a job's page, and for its row in the overview."""
@@ -47,10 +49,31 @@ def row(view: ChainView, number: int) -> dict[str, Any]:
     if not loaded.value and not loaded.error:
         unsettled = []  # until the result has arrived, it is unknown which segments are needed
     sampled = _sample_metrics(view, unsettled, ROW_SEGMENTS)
-    curve = view.curve_of(number)
+    curve = view.run_of(number).curve()
     curves = _curves(curve, final, sampled, view.projection.trainings[number].steps)
     thinned = {name: _thinned(points) for name, points in curves.items()}
     return _headline(view, number, spec, head) | {"curves": thinned, "validation": _validation(curve)}
+
+
+def scored_jobs(view: ChainView) -> list[dict[str, Any]]:
+    """Return the latest jobs whose models this machine has assessed, newest first, with the result of each."""
+    jobs = []
+    for number in sorted(view.projection.trainings, reverse=True)[:MAX_SCORED_JOBS]:
+        best = view.run_of(number).curve().best
+        assessment = view.assessment_of(best.checkpoint) if best else None
+        if assessment:
+            spec = _spec(view, number)
+            score = {"metric": assessment.metric, "trained": assessment.trained, "change": assessment.change}
+            jobs.append({"number": number, "title": spec and job_title(spec), "score": score})
+    return jobs
+
+
+def is_trained(view: ChainView, number: int) -> bool:
+    """Return whether a job's training is over, and this machine has its last checkpoint. The audit may still go on."""
+    step = head_of(view.history, number).step
+    is_closing = bool(view.history.find(events.RoundOpened, job_id=number, closing=True))
+    is_over = is_closing or step == view.projection.trainings[number].steps
+    return is_over and step in view.run_of(number).checkpoints.steps()
 
 
 def details(view: ChainView, number: int) -> dict[str, Any]:
@@ -65,7 +88,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
         audited = _document(view, number, proposed).value or final
     head = head_of(view.history, number)
     sampled = _sample_metrics(view, head.certifications, PAGE_SEGMENTS)
-    curve = view.curve_of(number)
+    curve = view.run_of(number).curve()
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
     return {
         **_headline(view, number, spec, head),
@@ -205,13 +228,37 @@ def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | Non
     assessment = view.assessment_of(curve.best.checkpoint) if curve.best else None
     if assessment:
         conclusion, *scores = validation_text.describe_assessment(assessment)
-        examples = msgspec.to_builtins(assessment.examples)
-        return {"conclusion": conclusion, "has_failed": assessment.has_failed, "scores": scores, "examples": examples}
+        return {
+            "conclusion": conclusion,
+            "has_failed": assessment.has_failed,
+            "scores": scores,
+            "caveats": assessment.caveats,
+            "examples": assessment.examples,
+            "outcome": describe_outcome(_as_outcome(view, assessment)),
+        }
     if curve.baseline is None:
         return None
     scores = [f"free model, cross-validated: {validation_text.describe_baseline(curve.baseline)}"]
     conclusion = "the trained model is compared with the free one when it is exported"
-    return {"conclusion": conclusion, "has_failed": False, "scores": scores, "examples": []}
+    return {"conclusion": conclusion, "has_failed": False, "scores": scores, "caveats": [], "examples": []}
+
+
+def _as_outcome(view: ChainView, assessment: Assessment) -> Outcome:
+    """Return an assessment in the form of results on a test set, with the name of each speaker whom the host knows."""
+    names = {pseudonym(view.reviews.network, account): name for account, name in view.names.items()}
+    slices = []
+    for part in (*assessment.voices[1:], *assessment.classes):
+        _, _, value = part.name.partition("=")  # of "speaker=person-1a2b" or "class=positive"
+        slices.append(msgspec.structs.replace(part, name=names.get(value, value)))
+    return Outcome(
+        job=None,
+        model="the trained model",
+        reference="the free model" if assessment.baseline else "the untrained model",
+        test="rows that the model has not learned from",
+        metric=assessment.metric,
+        overall=Slice("all", SliceKind.ALL, assessment.trained.rows, assessment.trained, assessment.change),
+        slices=slices,
+    )
 
 
 def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:

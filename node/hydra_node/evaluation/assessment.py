@@ -47,6 +47,7 @@ def assess(
     voices = []
     if metric is Metric.CHARACTER_ERROR:
         voices = _score_voices(validation.speaker_names, scored, trained, reference, variance_factor)
+    classes = _score_classes(scored, trained, reference, variance_factor) if metric is Metric.ACCURACY else []
     trained = [ours for ours, _ in pairs]
     reference = [theirs for _, theirs in pairs]
     has_failed = metric is not Metric.BITS_PER_BYTE and gives_one_answer([*trained, *further])
@@ -77,6 +78,7 @@ def assess(
         exports_baseline=exports_baseline,
         speakers=validation.speakers,
         voices=voices,
+        classes=classes,
         caveats=_find_caveats(validation, trained, baseline.score if baseline and exports_baseline else score),
         examples=examples,
     )
@@ -95,6 +97,15 @@ def _score_voices(
         Metric.CHARACTER_ERROR, parts, trained, reference, variance_factor=variance_factor
     )
     return [overall, *sorted(speakers, key=lambda each: -each.score.value)]
+
+
+def _score_classes(
+    rows: Sequence[int], trained: Sequence[Prediction], reference: Sequence[Prediction], variance_factor: float
+) -> list[Slice]:
+    """Return `Assessment.classes` for the scored `rows`."""
+    parts = groups.divide(rows, groups.by_name("class", [each.truth for each in trained]), [])
+    _, *classes = score_slices(Metric.ACCURACY, parts, trained, reference, variance_factor=variance_factor)
+    return sorted(classes, key=lambda each: each.score.value)
 
 
 def _find_caveats(validation: Validation, trained: Sequence[Prediction], exported: Estimate) -> list[str]:

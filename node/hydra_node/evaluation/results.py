@@ -120,6 +120,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
         exports_baseline: Whether the export holds that model. It does not if the sponsor has named a model.
         speakers: For speech, the number of held-out speakers.
         voices: For speech, the results on all held-out clips, followed by those of each speaker, the weakest first.
+        classes: For a classifier, the results of each class, the weakest first.
         caveats: What limits the meaning of these scores, as clauses for the sponsor.
         examples: A few texts that both models have written. They quote the data, so no export contains them.
     """
@@ -133,6 +134,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     exports_baseline: bool = False
     speakers: int = 0
     voices: list[Slice] = []
+    classes: list[Slice] = []
     caveats: list[str] = []
     examples: list[Example] = []
 

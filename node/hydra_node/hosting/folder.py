@@ -25,6 +25,7 @@ from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.hosted import HostAccess
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.address import is_name, is_unicast_ip
+from hydra_node.p2p.host import parse_listen
 from hydra_node.p2p.identity import Identity
 from hydra_node.system.filesystem import private_directory, read_shared, write_private
 from hydra_node.system.options import COMMON, Flag, Options
@@ -45,6 +46,8 @@ class HostOptions(Options):
     """Port of the page for phones."""
     public_url: Annotated[str, COMMON] = "none"
     """HTTPS URL of a proxy or tunnel to the page's port, for phones and members. Default: "none"."""
+    web: str = "127.0.0.1:0"
+    """HOST:PORT of the organizer's page. Default: a free port that only this computer can reach."""
     at_boot: Annotated[bool, Flag("--at-boot/--not-at-boot", common=True)] = True
     """Start again after a reboot. At first, it does."""
 
@@ -52,6 +55,7 @@ class HostOptions(Options):
         if not (is_name(self.address.lower()) or is_unicast_ip(self.address)):
             expected = "a DNS name or an IP address, without a port"
             raise InvalidOptionError(f"invalid --address {self.address[:80]!r}", expected=expected)
+        parse_listen(self.web)
         if self.port == self.page_port:
             raise InvalidOptionError("--port and --page-port are the same", remedy="change one of them")
         if self.public_url != "none" and not self.proxy_address:
@@ -112,6 +116,11 @@ class HostFolder:
     def forwarding_file(self) -> Path:
         """Holds the port to which the page forwards members' WebSockets."""
         return self.run_folder / "forwarding"
+
+    @property
+    def organizer_file(self) -> Path:
+        """Names the process of the organizer's page, and holds that page's secret link."""
+        return self.run_folder / "organizer.json"
 
     @property
     def log_file(self) -> Path:

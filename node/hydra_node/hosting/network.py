@@ -143,6 +143,7 @@ class HostStatus:
         problems: What needs the owner's attention, each with its remedy.
         advice: What to do if somebody cannot connect although there is no problem, or "".
         invitations: Those that have not been revoked.
+        organizer_link: The secret link of the organizer's page, which changes at each start, or "" if that is down.
         log: The host's log file. Those of the validator and the page are beside it.
     """
 
@@ -152,6 +153,7 @@ class HostStatus:
     problems: list[str]
     advice: str
     invitations: list[InvitationLinks]
+    organizer_link: str
     log: Path
 
 
@@ -168,6 +170,7 @@ class HostedNetwork:
     def __init__(self, client: Client) -> None:
         self._session = client.session
         self._folder = HostFolder(client.config.home / "host")
+        self._chains: dict[int, ChainClient] = {}
 
     def start(
         self, *, restore: str | Path | None = None, translation: str | Path | None = None, **options: Any
@@ -216,6 +219,8 @@ class HostedNetwork:
                 self._join(state)
             if len(self._book().invitations) == 1:  # the owner's own
                 self._invite(DEFAULT_USES, DEFAULT_CREDITS, DEFAULT_PLACES)
+            session.report(Busy("waiting for the organizer's page"))
+            supervisor.poll(lambda: self._organizer_link() or self._state().organizer_failure, START_SECONDS)
         return self.status()
 
     def stop(self) -> bool:
@@ -236,6 +241,7 @@ class HostedNetwork:
             reach.check_proxy(self._folder),
             _PAUSE_WORDING if state.is_paused else "",
             *state.failures,
+            state.organizer_failure,
         ]
         problems += [
             f"{name} sends so many requests or transactions that the host slows them down" for name in state.slowed
@@ -252,12 +258,18 @@ class HostedNetwork:
             problems=[problem for problem in problems if problem],
             advice=reach.ISOLATION_ADVICE if reach.serves_phones_directly(self._folder.options()) else "",
             invitations=[self._links(each, found.addresses) for each in invitations],
+            organizer_link=self._organizer_link(),
             log=self._folder.log_file,
         )
 
+    @property
+    def is_own(self) -> bool:
+        """Whether the client uses a network that its own home hosts."""
+        return self._folder.exists() and self._session.host_key == self._folder.identity().public_key
+
     def page_link(self) -> str:
         """Return the link with which a class joins the page, or "" unless the client uses a network that it hosts."""
-        if not (self._folder.exists() and self._session.host_key == self._folder.identity().public_key):
+        if not self.is_own:
             return ""
         # The group's invitation, and not one that was made for a single person.
         widest = max(self.status().invitations, key=lambda each: each.places_left, default=None)
@@ -605,11 +617,17 @@ class HostedNetwork:
     def _deployment(self) -> Deployment:
         return Deployment.load(self._folder.deployment_file)
 
+    def _organizer_link(self) -> str:
+        record = supervisor.find(self._folder.organizer_file, str)
+        return record.details if record else ""
+
     def _chain(self) -> ChainClient:
-        """Return a connection to the chain whose history is current."""
-        chain = ChainClient(self._rpc(), self._deployment(), state_dir=self._folder.run_folder)
-        chain.history.refresh()
-        return chain
+        """Return a connection to the chain whose history is current. It is kept until the host is started again."""
+        pid = self._require_running()
+        if pid not in self._chains:
+            self._chains = {pid: ChainClient(self._rpc(), self._deployment(), state_dir=self._folder.run_folder)}
+        self._chains[pid].history.refresh()
+        return self._chains[pid]
 
     def _invite(self, uses: int, amount: Amount, places: int = 0, *, is_for_owner: bool = False) -> HostInvitation:
         wei = positive_amount(amount, HYDRA_TOKEN)

@@ -26,6 +26,7 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
         is_paused: Whether the chain's clock stands still, because the validator is down.
         waiting_for: The services that are not ready.
         failures: Why any of them has exited.
+        organizer_failure: Why the organizer's page has exited, or "". The network works without that page.
         online: The names of the members that are connected.
         slowed: The names of those that have used up their share of the host's time.
     """
@@ -35,5 +36,6 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
     is_paused: bool
     waiting_for: tuple[HostService, ...]
     failures: tuple[str, ...]
+    organizer_failure: str
     online: tuple[str, ...]
     slowed: tuple[str, ...]

@@ -33,7 +33,7 @@ from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Meth
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
 from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, HostState
 from hydra_node.hosting.reach import Surroundings
-from hydra_node.hosting.services import ServiceProcess
+from hydra_node.hosting.services import OrganizerPage, ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
 from hydra_node.p2p.address import ANY_IPV4, default_route_host, is_dualstack, is_loopback, is_public, local_hosts
 from hydra_node.p2p.admission import MemberEntry, MemberFilter, Membership
@@ -112,6 +112,7 @@ class RunningHost:
         self._operator_key = node.admission.membership.member.public_key
         self._book = book
         self._services = {service: ServiceProcess(folder, service) for service in HostService}
+        self._organizer_page = OrganizerPage(folder)
         self._trusted_api = EthApi(self.producer)
         self._member_api = EthApi(self.producer, MAX_GAS)
         self._surroundings: Surroundings | None = None
@@ -136,7 +137,7 @@ class RunningHost:
         self._adopt(book)
         await asyncio.to_thread(funds.welcome, deployment, *map(book.named, HostService))
         client = ChainClient(funds.rpc, deployment, state_dir=self._folder.run_folder)
-        async with in_background(*(each.run() for each in self._services.values())):
+        async with in_background(self._organizer_page.run(), *(each.run() for each in self._services.values())):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 
     async def watch_surroundings(self) -> None:
@@ -314,6 +315,7 @@ class RunningHost:
             is_paused=self.producer.is_paused,
             waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
             failures=tuple(each.failure for each in self._services.values() if each.failure),
+            organizer_failure=self._organizer_page.failure,
             online=tuple(member.name for member in self._book.current if member.key in online),
             slowed=tuple(member.name for member in self._book.current if member.key in slowed),
         )

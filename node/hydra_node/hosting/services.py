@@ -1,9 +1,13 @@
-"""The validator and the page for phones. They are ordinary members, which the host's process starts and restarts."""
+"""The processes that a host starts and restarts: its validator, its page for phones, and the organizer's page.
+
+The first two are ordinary members with keys of their own. The organizer's page acts as the host's owner.
+"""
 
 import asyncio
 import contextlib
 import logging
 import shutil
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,13 +15,16 @@ import psutil
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.greeting import HostResources
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet.services import environment_for
 from hydra_node.hosting import reach
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import HostService
+from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.p2p.identity import Identity
+from hydra_node.session import config as settings
 from hydra_node.system import filesystem, supervisor
 from hydra_node.system.memory import MEMORY_SHARE
 from hydra_node.system.processes import python_command
@@ -42,21 +49,91 @@ def spare_resources(folder: HostFolder, client: ChainClient) -> HostResources:
     return HostResources(memory=int(MEMORY_SHARE * psutil.virtual_memory().total), disk=max(0, free))
 
 
-@dataclass(slots=True)
-class ServiceProcess:
-    """One service of the network in `folder`.
+@dataclass(kw_only=True)
+class SupervisedProcess(ABC):
+    """A process of a host that is started again whenever it exits.
 
     Attributes:
-        is_ready: Whether it runs, and has said that it can work.
+        is_ready: Whether the process runs, and has said that it can work.
         is_hung: Set by the host to have a process restarted that runs but no longer works.
-        failure: Why it has last exited, until it is ready again.
+        failure: Why the process has last exited, until it is ready again.
     """
 
-    folder: HostFolder
-    service: HostService
     is_ready: bool = False
     is_hung: bool = False
     failure: str = ""
+
+    async def run(self) -> None:
+        """Keep the process running until canceled."""
+        pause = FIRST_RETRY_SECONDS
+        while True:
+            try:
+                # On Linux, the child ends with the thread that starts it, so this must not move to another.
+                child = self._start()
+            except OSError as error:  # as on a full disk
+                self.failure = f"a process of the host cannot start: {error}"
+            else:
+                try:
+                    await self._watch(child)
+                finally:
+                    await asyncio.to_thread(child.stop)
+                self.failure = str(child.failure("the host stopped it"))
+            if self.is_ready:
+                pause = FIRST_RETRY_SECONDS
+            self.is_ready = False
+            log.warning("%s; trying again in %g s", self.failure, pause)
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, MAX_RETRY_SECONDS)
+
+    async def _watch(self, child: supervisor.Child) -> None:
+        """Return when the process has exited, or hangs."""
+        while child.process.poll() is None and not self.is_hung:
+            if not self.is_ready and self._has_said_ready(child):
+                self.is_ready = True
+                self.failure = ""
+            await asyncio.sleep(CHECK_SECONDS)
+
+    @abstractmethod
+    def _start(self) -> supervisor.Child: ...
+
+    @abstractmethod
+    def _has_said_ready(self, child: supervisor.Child) -> bool: ...
+
+
+@dataclass
+class OrganizerPage(SupervisedProcess):
+    """The dashboard of the owner of the network in `folder`."""
+
+    folder: HostFolder
+
+    async def run(self) -> None:
+        """Wait until `host start` has made the owner a member, and then keep the page running until canceled."""
+        while not self._has_owner_joined():  # noqa: ASYNC110  another process writes the owner's settings
+            await asyncio.sleep(CHECK_SECONDS)
+        await super().run()
+
+    def _has_owner_joined(self) -> bool:
+        """Return whether the owner's settings name this host, at the port that it has now."""
+        access = hosted.access_in(settings.saved(self.folder.path.parent).get("rpc", ""))
+        host = self.folder.access(OPERATOR)
+        return access is not None and access.host_key == host.host_key and host.addresses[0] in access.addresses
+
+    def _start(self) -> supervisor.Child:
+        command = python_command("-m", "hydra_node.dashboard", str(self.folder.path))
+        environment = environment_for(self.folder.path.parent)
+        log_file = self.folder.run_folder / "organizer.log"
+        return supervisor.start("the organizer's page", command, log_file, environment=environment, outlives=False)
+
+    def _has_said_ready(self, _child: supervisor.Child) -> bool:
+        return supervisor.find(self.folder.organizer_file, str) is not None
+
+
+@dataclass
+class ServiceProcess(SupervisedProcess):
+    """The validator or the page for phones of the network in `folder`."""
+
+    folder: HostFolder
+    service: HostService
 
     @property
     def home(self) -> Path:
@@ -74,37 +151,8 @@ class ServiceProcess:
     def _private_key(self) -> bytes:
         return self.folder.secret(f"wallet/{self.service}")
 
-    async def run(self) -> None:
-        """Keep the process running until canceled."""
-        pause = FIRST_RETRY_SECONDS
-        while True:
-            try:
-                # On Linux, the child ends with the thread that starts it, so this must not move to another.
-                child = self._start()
-            except OSError as error:  # as on a full disk
-                self.failure = f"the {self.service} cannot start: {error}"
-            else:
-                try:
-                    await self._watch(child)
-                finally:
-                    await asyncio.to_thread(child.stop)
-                self.failure = str(child.failure("the host stopped it"))
-            if self.is_ready:
-                pause = FIRST_RETRY_SECONDS
-            self.is_ready = False
-            log.warning("%s; trying again in %g s", self.failure, pause)
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, MAX_RETRY_SECONDS)
-
-    async def _watch(self, child: supervisor.Child) -> None:
-        """Return when the process has exited, or hangs."""
-        while child.process.poll() is None and not self.is_hung:
-            if not self.is_ready and any(
-                each.get("event") == _READY_EVENT[self.service] for each in child.new_events()
-            ):
-                self.is_ready = True
-                self.failure = ""
-            await asyncio.sleep(CHECK_SECONDS)
+    def _has_said_ready(self, child: supervisor.Child) -> bool:
+        return any(each.get("event") == _READY_EVENT[self.service] for each in child.new_events())
 
     def _start(self) -> supervisor.Child:
         # The wallet follows from the host's key, so it is written anew, and no damage to it can last.

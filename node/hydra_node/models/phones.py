@@ -34,11 +34,17 @@ def max_rows(share: float) -> int:
     return max(1, int(share / MIN_MICRO_BATCHES))
 
 
-def describe_tabs(spec: TrainingSpec, samples_per_s: float, tab_bytes: float) -> str:
-    """Tell a sponsor whether browser tabs can train a speech job, and how long a few laptops would take.
+def speed_with_tabs(spec: TrainingSpec, samples_per_s: float, tabs: int) -> float:
+    """Estimate the samples per second of a gateway with so many laptops' `tabs`, given the speed of one core.
 
     A tab uploads a whole gradient for each clip, so with short clips the network limits the tabs before their
     processors do. The gateway computes on one core beside them.
+    """
+    return samples_per_s + min(tabs * LAPTOP_SPEED * samples_per_s, SHARED_LINK_SPEED / (4 * spec.parameters))
+
+
+def describe_tabs(spec: TrainingSpec, samples_per_s: float, tab_bytes: float) -> str:
+    """Tell a sponsor whether browser tabs can train a speech job, and how long a few laptops would take.
 
     Args:
         spec: The job.
@@ -48,8 +54,7 @@ def describe_tabs(spec: TrainingSpec, samples_per_s: float, tab_bytes: float) ->
     if tab_bytes == math.inf:
         return "this model is too large for a browser tab, so trainers must install Hydra; a smaller --model fits"
     upload_bytes = 4 * spec.parameters
-    tabs_per_s = min(LAPTOPS * LAPTOP_SPEED * samples_per_s, SHARED_LINK_SPEED / upload_bytes)
-    duration = timedelta(seconds=round(spec.steps * spec.global_batch / (samples_per_s + tabs_per_s)))
+    duration = timedelta(seconds=round(spec.steps * spec.global_batch / speed_with_tabs(spec, samples_per_s, LAPTOPS)))
     return (
         f"about {duration} with {LAPTOPS} laptops' browser tabs on a fast Wi-Fi; "
         f"each needs {tab_bytes / 1e9:.1f} GB of memory, and uploads {decimal(upload_bytes)} per clip"

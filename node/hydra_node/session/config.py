@@ -104,8 +104,6 @@ class Config(Options):
 
 @dataclass(frozen=True, kw_only=True)
 class _CommandLineSettings(Options):
-    web: str = ""
-    """HOST:PORT of the dashboard."""
     log: Literal["debug", "info", "warning", "error"] = "warning"
     """Log level: debug, info, warning or error."""
 

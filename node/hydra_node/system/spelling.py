@@ -22,7 +22,6 @@ _IRREGULAR = {
     "--no-train": "train=False",
     "--set": "parameters",
     "--validation": "Job.measure",
-    "--web-password-file": "password_file",
 }
 
 

@@ -99,7 +99,7 @@ class ProcessIdentity(msgspec.Struct, frozen=True):
 
 
 class PidFile(msgspec.Struct, Generic[T], frozen=True):
-    """The file by which later commands find a process. `details` say what it serves, and must hold no secret."""
+    """The file by which later commands find a process. `details` say what it serves. Only its owner can read it."""
 
     process: ProcessIdentity
     details: T

@@ -1,6 +1,5 @@
 """`hydra-node dashboard`: serve the web dashboard."""
 
-import webbrowser
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -10,18 +9,16 @@ import typer
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
+from hydra_node.dashboard.opening import open_in_browser
 from hydra_node.dashboard.service import WEB, run_dashboard
 from hydra_node.devnet import network_file
 from hydra_node.events import DashboardStarted
-from hydra_node.session.config import current
 from hydra_node.session.session import NoNetworkError
-from hydra_node.system.autostart import has_desktop
 
 
 def dashboard(
     context: typer.Context,
-    web: Annotated[str, typer.Option(help=f"HOST:PORT of the dashboard. Default: {WEB}.")] = "",
-    web_password_file: Annotated[Path | None, typer.Option(help="Password file, required off loopback.")] = None,
+    web: Annotated[str, typer.Option(help="HOST:PORT of the dashboard. Port 0 is any free one.")] = WEB,
     demo: Annotated[Path | None, typer.Option(help="Watch a running demo, given the directory that it prints.")] = None,
     *,
     client: Client,
@@ -29,24 +26,22 @@ def dashboard(
 ) -> None:
     """Serve the web dashboard.
 
-    Shows every job and campaign on the chain and what this machine earns, and lets you download models.
-    Do not share the printed URL: it contains an access token.
+    Shows every job and campaign and what this machine does, and lets you review data and try and download models. On
+    a hosted network, it also starts campaigns and jobs. A host needs no such command: `host start` opens its page.
+    Do not share the printed link: whoever has it can use the dashboard as you.
 
     Example: hydra-node dashboard
     """
-    config = replace(client.config, wallet="dashboard")  # its node belongs to no wallet, and it shows them all
     keystores = []
     if demo is not None:
         reject_conflicts(context, "--demo", "rpc", "deployment", "bootstrap")
         running = network_file.read(demo)
         if running is None:
             raise NoNetworkError(f"no demo is running in {demo}", remedy="start one: make demo")
-        config = replace(config, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=running.bootstrap)
+        config = replace(client.config, rpc=running.rpc, deployment=demo / "deployment.json")
+        client.session.reconfigure(replace(config, bootstrap=running.bootstrap))
         keystores = sorted(demo.glob("*/keystore"))
-    client.session.reconfigure(config)
-    web = web or current().get("web") or WEB
-    with run_dashboard(client, web=web, password_file=web_password_file, keystores=keystores) as serving:
+    with run_dashboard(client, web=web, keystores=keystores) as serving:
         for event in serving.watch():
-            if isinstance(event, DashboardStarted) and not output.as_json and has_desktop():
-                # Without a desktop, a text browser would take over this terminal.
-                webbrowser.open(event.url)
+            if isinstance(event, DashboardStarted) and not output.as_json:
+                open_in_browser(event.url, client.config.home)

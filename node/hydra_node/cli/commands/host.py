@@ -11,6 +11,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
+from hydra_node.dashboard.opening import open_in_browser
 from hydra_node.errors import InvalidOptionError
 from hydra_node.hosting.folder import HostOptions
 from hydra_node.hosting.network import (
@@ -41,7 +42,7 @@ def start(
     client: Client,
     output: Output,
 ) -> None:
-    """Host a network, and print one link for computers and phones, and a QR code.
+    """Host a network, and open the page from which you collect data, train and try the model.
 
     It has a chain, a validator, a relay and a page for phones, and admits only those whom you invite. It runs in the
     background, starts again after a reboot, and remembers its options. Your own wallet becomes its first member.
@@ -56,6 +57,10 @@ def start(
         _show_invitation(output, max(usable, key=lambda each: each.uses_left + each.places_left))
     else:
         output.note("no invitation is open; for a new link, run: hydra-node host invite")
+    text = f"\nDo everything else on your own page, whose link is only for you:\n\n    {found.organizer_link}\n"
+    output.event("organizer_page", text, url=found.organizer_link)
+    if not output.as_json:
+        open_in_browser(found.organizer_link, client.config.home)
 
 
 def stop(client: Client, output: Output) -> None:

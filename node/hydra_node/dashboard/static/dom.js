@@ -21,6 +21,7 @@ export function h(tag, attributes = {}, ...children) {
 
 const clip = (child) => (typeof child === "string" && child.length > MAX_TEXT ? `${child.slice(0, MAX_TEXT)}…` : child);
 
+/** @returns {any} The element with this ID, whose kind the caller knows from index.html. */
 export const at = (id) => document.getElementById(id);
 
 /** Replace an element's children, preserving focus and open <details> elements. */
@@ -33,8 +34,16 @@ export function show(id, ...children) {
   if (focused) at(focused)?.focus();
 }
 
-/** Create a table. Each column is [title, row => content, "number"?]. On narrow screens, rows become blocks. */
-export function table(caption, columns, rows) {
+/** Replace an element's children only if their `data` has changed, so that plots, clicks and selections survive. */
+export function update(id, data, render) {
+  const key = JSON.stringify([data]);
+  if (at(id).dataset.key !== key) show(id, render());
+  at(id).dataset.key = key;
+}
+
+/** Create a table. Each column is [title, row => content, "number"?], or false. On narrow screens, rows are blocks. */
+export function table(caption, possibleColumns, rows) {
+  const columns = possibleColumns.filter(Boolean);
   const heads = columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title));
   const cells = (row) =>
     columns.map(([title, content, kind]) => h("td", { class: kind, "data-label": title }, whole(content(row))));
@@ -72,9 +81,3 @@ export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2"
 /** Create a key figure for a list of the class "numbers". */
 export const tile = (name, value, note) =>
   h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));
-
-/** POST to the server, as a button does, with `data` as JSON if there is any. Errors carry its user-facing message. */
-export async function post(path, data) {
-  const response = await fetch(path, { method: "POST", body: JSON.stringify(data) });
-  if (!response.ok) throw new Error(await response.text());
-}

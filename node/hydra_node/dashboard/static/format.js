@@ -2,12 +2,28 @@
 
 import { h } from "./dom.js";
 
-let currency;
+/** On a hosted network, nobody needs to know of validators and appeals. Other phases keep their names. */
+const HOSTED_PHASES = {
+  "waiting for validators to accept": "starting",
+  "accepting data": "collecting",
+  "waiting for trainers": "waiting for computers",
+  "canceled; waiting for the last steps": "stopping",
+  "waiting for validators": "last checks",
+  "being scored": "last checks",
+  "being audited": "last checks",
+  "result can be appealed": "last checks",
+  settled: "finished",
+};
 
-/** Set the symbol and decimals of the network's token, which the server sends before any amount. */
-export function setCurrency(received) {
-  currency = received;
+let chain;
+
+/** Set the network's token and whether it has a host, which the server sends before anything that depends on them. */
+export function setChain(received) {
+  chain = received;
 }
+
+export const isHosted = () => Boolean(chain?.is_hosted);
+export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** Write wei as a decimal number of tokens, without rounding. */
 function tokens(wei, decimals) {
@@ -21,7 +37,7 @@ function tokens(wei, decimals) {
 
 /** Format wei as the command line does: rounded down, to two decimals or four digits. The tooltip is exact. */
 export function amount(wei) {
-  const { symbol, decimals } = currency;
+  const { symbol, decimals } = chain.currency;
   const exact = tokens(wei, decimals);
   const value = Number(exact);
   /** @type {Intl.NumberFormatOptions} */
@@ -66,26 +82,45 @@ export function until(seconds) {
   return seconds ? h("span", { "data-until": seconds }, remaining(seconds)) : null;
 }
 
-/** Update all countdowns to the given chain time. */
+/** Create a clock that shows how long ago a Unix time of this computer was, updated by `tick`. */
+export const since = (seconds) => h("span", { "data-since": seconds }, duration(Date.now() / 1000 - seconds));
+
+/** Update all clocks, and all countdowns to the given chain time. */
 export function tick(seconds) {
   now = seconds;
   for (const each of document.querySelectorAll("[data-until]"))
     each.textContent = remaining(Number(each.getAttribute("data-until")));
+  for (const each of document.querySelectorAll("[data-since]"))
+    each.textContent = duration(Date.now() / 1000 - Number(each.getAttribute("data-since")));
 }
 
-function remaining(seconds) {
-  const left = seconds - now;
-  if (left <= 0) return "moments";
-  if (left < 120) return `${left} s`;
-  if (left < 7200) return `${Math.round(left / 60)} min`;
-  return left < 172800 ? `${Math.round(left / 3600)} h` : `${Math.round(left / 86400)} days`;
+const remaining = (seconds) => (seconds > now ? duration(seconds - now) : "moments");
+
+/** Format seconds roughly, such as "40 s", "12 min", "2.5 h" or "3 days". */
+export function duration(seconds) {
+  if (seconds < 60) return `${Math.max(0, Math.round(seconds))} s`;
+  if (seconds < 5400) return `${Math.round(seconds / 60)} min`;
+  return seconds < 172800 ? `${count(Math.round(seconds / 360) / 10)} h` : `${Math.round(seconds / 86400)} days`;
 }
 
-/** Show an account's name, with its address as the tooltip. */
-export const account = (name, address) => h("span", { title: address }, name);
+/** Format an amount of speech, which is never counted in days. */
+export const hours = (seconds) => (seconds < 3600 ? duration(seconds) : `${count(Math.round(seconds / 360) / 10)} h`);
 
-export const named = ({ kind, number }) => (kind === "campaign" ? `Campaign ${number}` : `Job ${number}`);
+/** Show an account's name. On a public chain, its address is the tooltip. */
+export const account = (name, address) => h("bdi", { title: !isHosted() && address }, name);
+
+export function named({ kind, number }) {
+  if (kind !== "campaign") return `Job ${number}`;
+  return isHosted() ? `Collection ${number}` : `Campaign ${number}`;
+}
 
 /** Show a job's status, and how long it lasts if that is known. */
-export const phase = (job) =>
-  h("span", { class: "tag", "data-phase": job.phase }, job.phase, job.until ? [", ", until(job.until), " left"] : "");
+export function phase(job) {
+  const label = (isHosted() && HOSTED_PHASES[job.phase]) || job.phase;
+  return h(
+    "span",
+    { class: "tag", "data-phase": job.phase },
+    label,
+    job.until ? [", ", until(job.until), " left"] : "",
+  );
+}

@@ -1,46 +1,86 @@
 // The page of one training job or campaign.
 
-import { at, facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
-import { account, amount, count, named, percent, phase, short, size } from "./format.js";
+import { command } from "./api.js";
+import { campaignActions, campaignTiles, contributionTables } from "./collect.js";
+import { facts, h, nothing, panel, show, table, tile, update } from "./dom.js";
+import { account, amount, count, isHosted, named, percent, phase } from "./format.js";
 import { outcome } from "./outcome.js";
+import { computersPanel, invitationPanel, volunteerButton, waitingPeople } from "./people.js";
+import { besideOthers, modelPanel, showTryBox } from "./results.js";
+import { button } from "./tasks.js";
 import { assessment, curves, tiles } from "./training.js";
 
-/** Redraw a part of the page only if its data has changed, so that plots and selections survive updates. */
-function part(name, data, render) {
-  const place = at(`job-${name}`);
-  const key = JSON.stringify(data);
-  if (place.dataset.key !== key) show(place.id, render());
-  place.dataset.key = key;
-}
+const part = (name, data, render) => update(`job-${name}`, data, render);
 
 /** Empty the page while another job loads. */
 export function clear() {
-  for (const place of document.querySelectorAll("#job > div")) {
+  for (const place of document.querySelectorAll("#job-page > div")) {
     place.replaceChildren();
     place.removeAttribute("data-key");
   }
   show("job-title", "Loading …");
 }
 
-export function job(page) {
+export function job({ page, tasks, group }) {
   if (!page) return show("job-title", "No such job");
   const title = page.title ?? named(page);
   show("job-title", h("bdi", {}, title), " ", phase(page));
   document.title = `${title} · Hydra`;
   part("summary", page, () => summary(page));
-  if (page.kind === "training") {
-    part("outcome", [page.assessment, page.outcome], () => [
-      page.assessment && assessment(page.assessment),
-      page.outcome && outcome(page.outcome),
-    ]);
-    part("curves", page.curves, () => curves(page));
-    const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
-    part("model", [hasCheckpoint, page.model, page.export], () => hasCheckpoint && model(page));
-    part("audits", page.audits, () => audits(page.audits));
-  } else {
-    part("model", page.groups, () => page.groups.length > 1 && groups(page.groups));
-    part("audits", page.submissions, () => submissions(page));
+  if (page.kind === "training") trainingJob(page, tasks, group);
+  else campaign(page, tasks, group);
+}
+
+function trainingJob(page, tasks, group) {
+  const { number, progress } = page;
+  const model = tasks[`model-${number}`];
+  const comparison = tasks[`compare-${number}`];
+  const isTraining = page.is_open && progress.certified < progress.steps;
+  const question = "Stop training? You keep the best model so far.";
+  const stop = () => button("stop", "Stop training", () => command("cancel", { number }), { question, kind: "plain" });
+  part("actions", isTraining, () => isHosted() && isTraining && h("p", { class: "buttons" }, stop()));
+  part(
+    "people",
+    [isTraining, group?.computers, tasks.volunteer],
+    () => isTraining && group && computersPanel(group, volunteerButton(group.is_volunteering, tasks.volunteer)),
+  );
+  part("outcome", [page.assessment, page.outcome], () => [
+    page.assessment && assessment(page.assessment),
+    page.outcome && outcome(page.outcome, "Results by group"),
+  ]);
+  showTryBox(number, tasks);
+  const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
+  part("model", [hasCheckpoint, page.model, model], () => (hasCheckpoint || model?.error) && modelPanel(page, model));
+  part("others", [page.scored_jobs, comparison], () => besideOthers(number, page.scored_jobs, comparison));
+  part("curves", page.curves, () => curves(page));
+  part("audits", page.audits, () => audits(page.audits));
+}
+
+function campaign(page, tasks, group) {
+  const { number, is_open: isOpen, can_review: canReview, contributions } = page;
+  part("model", page.groups, () => (!isHosted() || page.has_wants) && page.groups.length > 1 && groups(page.groups));
+  if (!isHosted()) {
+    const review = h("a", { class: "button", href: `#review/${number}` }, "Review the data");
+    part("actions", canReview, () => canReview && h("p", { class: "buttons" }, review));
+    return part("audits", page.submissions, () => submissions(page));
   }
+  const actionData = [isOpen, canReview, page.items > 0, tasks[`dataset-${number}`], tasks.collect];
+  part("actions", actionData, () => campaignActions(page, tasks));
+  const everybody = group?.people ?? [];
+  const [code] = (group?.invitations ?? []).toSorted((one, other) => other.places_left - one.places_left);
+  const noCode = h(
+    "p",
+    { class: "panel" },
+    "No code has a place left. ",
+    h("a", { href: "#people" }, "Make a new one"),
+  );
+  part(
+    "outcome",
+    [isOpen, code, group?.is_owner, page.title],
+    () => isOpen && group?.is_owner && (code?.places_left ? invitationPanel(code, page.title, group.advice) : noCode),
+  );
+  part("people", everybody, () => waitingPeople(everybody));
+  part("audits", [contributions, everybody], () => contributions && contributionTables(contributions, everybody));
 }
 
 function groups(rows) {
@@ -69,60 +109,16 @@ function summary(page) {
     h("p", { class: "lead" }, origin),
     title === null && nothing("No peer has provided the description yet."),
     ended && page.phase !== "settled" && facts(["ended because", ended]),
-    h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : campaignTiles(page)),
-    page.can_review &&
-      h("p", { class: "row" }, h("a", { class: "button", href: `#review/${page.number}` }, "Review the data")),
+    h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : paidOrCollected(page)),
   ];
 }
 
-function campaignTiles(page) {
+function paidOrCollected(page) {
+  if (isHosted()) return campaignTiles(page);
   return [
     tile("Submissions", count(page.count)),
     tile("Awarded", amount(page.awarded_wei), ["of ", amount(page.reward_wei)]),
   ];
-}
-
-function model({ number, model: cid, export: latest }) {
-  const isOutdated = cid && latest.state === "ready" && !latest.is_final;
-  const status = isOutdated ? { state: "none" } : latest;
-  const prepare = () =>
-    post(`/jobs/${number}/model`).catch((error) => alert(`Cannot prepare the model: ${error.message}`));
-  const measured = Object.entries(status.metrics ?? {});
-  const isMeasuring = status.state === "ready" && !status.metrics && !status.error;
-  const action = status.state === "ready" ? "Prepare it again" : "Evaluate and prepare the download";
-  const columns = [
-    ["Measured on this machine", ([stage]) => `${stage} training`],
-    ["Samples", ([, each]) => count(each.samples), "number"],
-    ["Validation loss", ([, each]) => "loss" in each && short(each.loss), "number"],
-  ];
-  if (measured.every(([, each]) => Number.isFinite(each.accuracy)))
-    columns.push(["Accuracy", ([, each]) => percent(each.accuracy), "number"]);
-  return panel(
-    ["Model ", !cid && h("span", { class: "tag" }, "not final")],
-    facts(
-      ["last certified parameters", cid ? h("code", {}, cid) : "published when the job is settled"],
-      ["to replay the job", h("code", {}, `hydra-node job verify ${number}`)],
-      ["to test it", h("code", {}, `hydra-node job evaluate ${number} --test FILE --group-by COLUMN`)],
-    ),
-    measured.length > 0 && table("Measured metrics", columns, measured),
-    isMeasuring && h("p", { role: "status" }, "Measuring the model. You can already download it."),
-    status.warnings?.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
-    status.error && h("p", { class: "bad", role: "alert" }, status.error),
-    status.state === "running" &&
-      h("p", { role: "status" }, "Fetching and building the model. You can leave this page."),
-    status.state !== "running" &&
-      h(
-        "p",
-        { class: "buttons" },
-        status.state === "ready" &&
-          h(
-            "a",
-            { class: "button", href: `/jobs/${number}/model.zip`, download: true },
-            `Download step ${count(status.step)} (${size(status.size)})`,
-          ),
-        !status.is_final && h("button", { id: "evaluate", type: "button", click: prepare }, action),
-      ),
-  );
 }
 
 /** Say what a certificate shows. Validators draw steps in secret, so nobody else knows which ones they have replayed. */
@@ -141,8 +137,8 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
   const columns = [
     ["Trainer", (who) => account(who.name, who.account)],
     ["Conduct", conduct],
-    ["Samples paid", (who) => count(who.samples), "number"],
-    [
+    [isHosted() ? "Samples" : "Samples paid", (who) => count(who.samples), "number"],
+    !isHosted() && [
       "Earned",
       (who) => [amount(who.earned_wei), who.slashed_wei && line([amount(who.slashed_wei), " slashed"], "bad")],
       "number",
@@ -150,12 +146,16 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
   ];
   const warning = `These false steps were certified, and are part of the model: ${falseSteps.join(", ")}.`;
   return panel(
-    ["Audits and pay ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
+    isHosted()
+      ? "Who has trained it"
+      : ["Audits and pay ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
     error && nothing(`The latest result is unavailable: ${error}`),
     falseSteps.length > 0 && h("p", { class: "bad" }, warning),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
     rate !== null && nothing(bestEffort || certification(rate)),
-    nothing(`Pay is settled for ${count(settled)} steps.`),
+    nothing(
+      isHosted() ? `Samples are counted up to step ${count(settled)}.` : `Pay is settled for ${count(settled)} steps.`,
+    ),
   );
 }
 

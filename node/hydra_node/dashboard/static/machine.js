@@ -1,30 +1,26 @@
 // The page for this machine: what its trainers are doing or why not, and what they have earned.
 
-import { facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
-import { amount, count, phase, size, when } from "./format.js";
+import { command } from "./api.js";
+import { facts, h, nothing, panel, show, table, tile, update } from "./dom.js";
+import { amount, capitalized, count, isHosted, phase, size, when } from "./format.js";
+import { volunteerButton } from "./people.js";
+import { button } from "./tasks.js";
 
-const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
-const advice = (text, command) => nothing([text, " ", h("code", {}, `hydra-node ${command}`)]);
+const advice = (text, words) => nothing([text, " ", h("code", {}, `hydra-node ${words}`)]);
 
-function button(id, label, action) {
-  const click = () => post(`/machine/${action}`).catch((error) => alert(`${label} failed: ${error.message}`));
-  return h("button", { id, type: "button", click }, label);
-}
-
-function controls({ paused, trainers }) {
-  const isRunning = trainers.some((trainer) => trainer.state !== "stopped");
+function controls(isRunning, paused, task) {
+  if (!isRunning)
+    return isHosted() ? volunteerButton(false, task) : advice("To earn with its spare time, run", "volunteer start");
   // Pause and Resume share an ID, so that the keyboard's focus passes from one to the other.
-  const buttons = paused
-    ? [button("toggle-pause", "Resume", "resume")]
-    : [button("toggle-pause", "Pause", "pause"), button("snooze", "Pause for an hour", "snooze")];
-  return isRunning
-    ? h("p", { class: "buttons" }, buttons)
-    : advice("To earn with its spare time, run", "volunteer start");
+  if (paused) return button("toggle-pause", "Resume", () => command("resume"));
+  const pause = button("toggle-pause", "Pause", () => command("pause"));
+  const snooze = button("snooze", "Pause for an hour", () => command("pause", { number: 1 }));
+  return h("p", { class: "buttons" }, pause, snooze);
 }
 
 function state(trainer) {
   const heading = h("h2", { class: "state", "data-state": trainer.state }, capitalized(trainer.state));
-  if (trainer.wallet) heading.append(h("span", { class: "tag" }, `wallet ${trainer.wallet}`));
+  if (trainer.wallet && !isHosted()) heading.append(h("span", { class: "tag" }, `wallet ${trainer.wallet}`));
   return [heading, h("p", {}, capitalized(trainer.detail))];
 }
 
@@ -58,21 +54,16 @@ function details({ limits, disk_limit: diskLimit, messages }) {
   );
 }
 
-let drawnControls;
-
-export function machine(page) {
+export function machine({ page, tasks }) {
   const never = { state: "stopped", detail: "this machine has not trained yet" };
+  const isRunning = page.trainers.some((trainer) => trainer.state !== "stopped");
   show("machine-state", (page.trainers.length ? page.trainers : [never]).map(state));
-  // The page changes with every step, and a button that is replaced while it is pressed loses the click.
-  const wanted = controls(page);
-  if (!wanted.isEqualNode(drawnControls)) {
-    show("machine-controls", wanted);
-    drawnControls = wanted;
-  }
-  show(
-    "machine-details",
-    totals(page),
-    page.trainers.filter((trainer) => trainer.limits).map(details),
-    page.jobs.length > 0 && panel("Earnings by job", table("Earnings by job", JOB_COLUMNS, page.jobs)),
+  update("machine-controls", [isRunning, page.paused, tasks.volunteer], () =>
+    controls(isRunning, page.paused, tasks.volunteer),
   );
+  update("machine-details", page, () => [
+    !isHosted() && totals(page),
+    page.trainers.filter((trainer) => trainer.limits).map(details),
+    !isHosted() && page.jobs.length > 0 && panel("Earnings by job", table("Earnings by job", JOB_COLUMNS, page.jobs)),
+  ]);
 }

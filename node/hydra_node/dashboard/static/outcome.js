@@ -1,7 +1,7 @@
 // A model's results on the sponsor's test set: by class and group, and against another model.
 
 import { h, nothing, panel, tile } from "./dom.js";
-import { count, short } from "./format.js";
+import { capitalized, count, short } from "./format.js";
 
 const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
 /** @type {Intl.NumberFormatOptions} Ties are rounded as on the command line. */
@@ -9,39 +9,44 @@ const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1, roundi
 const PERCENTAGES = ["accuracy", "character error"];
 
 const points = (share) => (100 * share).toLocaleString(undefined, ONE_DECIMAL);
-const figure = (metric, value) => (PERCENTAGES.includes(metric) ? `${points(value)}%` : short(value));
-const interval = (metric, { low, high }) =>
+export const figure = (metric, value) => (PERCENTAGES.includes(metric) ? `${points(value)}%` : short(value));
+export const interval = (metric, { low, high }) =>
   low === null ? "no interval" : `${figure(metric, low)} to ${figure(metric, high)}`;
 
-/** Create the section of an evaluated job's page. */
-export function outcome(results) {
-  return panel(
-    "Results by group",
-    nothing(["Measured on this machine, on ", h("bdi", {}, results.test), ". ", legend(results)]),
+/** Create a section with a model's results under a `title`. Any `summary` follows the key figures. */
+export function outcome(results, title, ...summary) {
+  const section = panel(
+    title,
     h("dl", { class: "numbers" }, tiles(results)),
+    summary,
+    nothing(["Measured on this machine, on ", h("bdi", {}, results.test), ". ", legend(results)]),
     results.has_failed && h("p", { class: "bad" }, "Failed: the model gives the same answer for every row."),
     results.warnings.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     slices(results),
   );
+  section.classList.add("outcome");
+  return section;
 }
 
-function legend({ reference }) {
+function legend({ reference, sections }) {
+  if (sections.length === 0) return "";
   const bars = "Bars are 95% intervals";
   return reference ? `${bars}, and rings mark ${reference} on the same rows.` : `${bars}.`;
 }
 
-function tiles({ metric, overall, worst, reference, verdicts }) {
-  const scored = (name, { score, rows }) =>
-    tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${count(rows)} rows`);
+function tiles({ metric, model, overall, worst, reference, verdicts, sections }) {
+  const scored = (name, score) =>
+    tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${count(score.rows)} rows`);
   const changes = `classes and groups: ${count(verdicts.better ?? 0)} better, ${count(verdicts.worse ?? 0)} worse`;
   return [
-    scored(`Test ${metric}`, overall),
-    worst && scored(["Worst: ", h("bdi", {}, worst.name)], worst),
-    reference && tile(`Compared with ${reference}`, change(metric, overall.change), changes),
+    reference && scored(capitalized(`${metric} of ${reference}`), overall.change.reference),
+    scored(capitalized(`${metric} of ${model}`), overall.score),
+    worst && scored(["Worst: ", h("bdi", {}, worst.name)], worst.score),
+    reference && tile(`Compared with ${reference}`, change(metric, overall.change), sections.length > 0 && changes),
   ];
 }
 
-function change(metric, { difference, verdict }) {
+export function change(metric, { difference, verdict }) {
   const size = PERCENTAGES.includes(metric) ? `${points(Math.abs(difference))} points` : short(Math.abs(difference));
   const sign = difference < 0 ? "−" : "+";
   const judged = h("small", {}, `(${verdict})`);

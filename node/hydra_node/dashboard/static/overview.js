@@ -1,21 +1,28 @@
-// The Overview page: one row for each training job and campaign.
+// The Overview page: an organizer's next step, and one row for each training job and campaign.
 
-import { h, nothing, show, table } from "./dom.js";
-import { amount, count, named, phase, until } from "./format.js";
+import { at, h, nothing, table, update } from "./dom.js";
+import { amount, count, isHosted, named, phase, until } from "./format.js";
+import { waitingPeople } from "./people.js";
 import { sparkline } from "./plot.js";
 import { progressBar, validationMetric } from "./training.js";
 
 const note = (...text) => h("div", { class: "quiet note" }, text);
 
-function title(kind, each, ...details) {
-  const name = named({ kind, number: each.number });
-  const link = h("a", { id: `open-${each.number}`, class: "title", href: `#job/${each.number}` }, each.title ?? name);
+function title(each, ...details) {
+  const name = named(each);
+  const link = h(
+    "a",
+    { class: "title", href: `#job/${each.number}`, id: `${location.hash}-${each.number}` },
+    each.title ?? name,
+  );
   return [link, note([name, ...details].join(" · "))];
 }
 
-function progress({ progress: state }) {
-  const steps = `${count(state.certified)} of ${count(state.steps)} steps`;
-  return [progressBar(state.certified, state.steps, "Progress"), note(steps)];
+function progress(done, total, unit) {
+  return [
+    total && progressBar(done, total, "Progress"),
+    note(`${count(done)} of ${total ? count(total) : "…"} ${unit}`),
+  ];
 }
 
 function status(job) {
@@ -29,27 +36,44 @@ function validation(job) {
   return [h("strong", {}, value), ` ${name}`, note(step), baseline && note(baseline)];
 }
 
-const JOB_COLUMNS = [
-  ["Job", (job) => title("training", job, `by ${job.sponsor.name}`)],
-  ["Status", status],
-  ["Progress", progress],
-  ["Training loss", (job) => sparkline("Training loss", job.curves.loss, job.progress.steps)],
-  ["Validation", validation, "number"],
-  ["Spend", (job) => [amount(job.spent_wei), note("of ", amount(job.reward_wei))], "number"],
-];
-const CAMPAIGN_COLUMNS = [
-  ["Campaign", (campaign) => title("campaign", campaign)],
-  ["Status", phase],
-  ["Submissions", (campaign) => count(campaign.count), "number"],
-  ["Reward", (campaign) => amount(campaign.reward_wei), "number"],
-];
-
-function listing(caption, columns, rows, command) {
-  if (rows.length) return table(caption, columns, rows);
-  return nothing(["None yet. To create one, see ", h("code", {}, `hydra-node ${command} create --help`)]);
+export function jobList(jobs) {
+  const columns = [
+    ["Job", (job) => title(job, `by ${job.sponsor.name}`)],
+    ["Status", status],
+    ["Progress", (job) => progress(job.progress.certified, job.progress.steps, "steps")],
+    ["Training loss", (job) => sparkline("Training loss", job.curves.loss, job.progress.steps)],
+    ["Validation", validation, "number"],
+    !isHosted() && ["Spend", (job) => [amount(job.spent_wei), note("of ", amount(job.reward_wei))], "number"],
+  ];
+  return h("div", { class: "panel listing" }, table("Training jobs", columns, jobs));
 }
 
-export function overview(page) {
-  show("jobs", listing("Training jobs", JOB_COLUMNS, page.jobs, "job"));
-  show("campaigns", listing("Data campaigns", CAMPAIGN_COLUMNS, page.campaigns, "campaign"));
+export function campaignList(campaigns) {
+  const columns = [
+    [isHosted() ? "Collection" : "Campaign", title],
+    ["Status", phase],
+    ["Received", (each) => progress(each.items, each.items_wanted, "items")],
+    !isHosted() && ["Reward", (each) => amount(each.reward_wei), "number"],
+  ];
+  return h("div", { class: "panel listing" }, table("Data campaigns", columns, campaigns));
+}
+
+/** Return the ID of the step in index.html that an organizer should take next. */
+function nextStep({ jobs, campaigns, scored_jobs: scored }) {
+  if (scored.length > 0) return "step-results";
+  if (jobs.length > 0 || campaigns.some((each) => each.items > 0 && !each.is_open)) return "step-train";
+  return campaigns.length > 0 ? "step-people" : "step-collect";
+}
+
+export function overview({ page, group }) {
+  const section = (heading, rows, list, command) => {
+    const none = nothing(["None yet. To create one, see ", h("code", {}, `hydra-node ${command} create --help`)]);
+    return (rows.length > 0 || !isHosted()) && [h("h2", {}, heading), rows.length > 0 ? list(rows) : none];
+  };
+  for (const step of at("steps").children) step.ariaCurrent = step.id === nextStep(page) ? "step" : null;
+  update("overview-waiting", group?.people, () => waitingPeople(group?.people ?? []));
+  update("jobs", page.jobs, () => section("Training jobs", page.jobs, jobList, "job"));
+  update("campaigns", page.campaigns, () =>
+    section(isHosted() ? "Collections" : "Data campaigns", page.campaigns, campaignList, "campaign"),
+  );
 }

@@ -1,27 +1,20 @@
 // The sponsor's review of a campaign: its submissions at #review/N, and the items of one at #review/N?submission=S.
 // #review/N?doubted=true lists the items of all submissions, the most doubted first.
 
+import { request } from "./api.js";
 import { facts, h, nothing, show, table, tile } from "./dom.js";
-import { account, count } from "./format.js";
+import { account, count, named } from "./format.js";
 
-const KEY_NAME = "review-key";
 const LONG_TEXT_CHARACTERS = 300;
 const POLL_MS = 3000;
 const REASONS = { wrong_words: "Wrong words", cut_off: "Cut off", hard_to_hear: "Hard to hear", other: "Other fault" };
 const STATES = { kept: "Kept", flagged: "Flagged", withheld: "Withheld", dropped: "Dropped", rejected: "Rejected" };
 
-/** Move the key of the link for sponsors from the address bar into this origin's storage. */
-export function takeKey() {
-  const key = /^#key=([\w-]+)$/.exec(location.hash)?.[1];
-  if (!key) return;
-  localStorage.setItem(KEY_NAME, key);
-  history.replaceState(null, "", "#overview");
-}
-
 const sum = (numbers) => numbers.reduce((total, each) => total + each, 0);
 const sizeOf = (submission) => sum(Object.keys(STATES).map((state) => submission[state]));
 const tag = (text, kind = "") => h("span", { class: `tag ${kind}` }, text);
-const contributor = ({ contributor: address }) => account(`${address.slice(0, 6)}…${address.slice(-4)}`, address);
+const contributor = ({ name, contributor: address }) =>
+  account(name || `${address.slice(0, 6)}…${address.slice(-4)}`, address);
 
 /** Show a part of a stranger's item. A text node is never clipped, and the sponsor must see all that it keeps. */
 function cell({ name, text, png, wav }) {
@@ -60,7 +53,11 @@ export class ReviewPage {
   }
 
   open() {
-    show("review-title", "Review of ", h("a", { href: `#job/${this.#campaign}` }, `campaign ${this.#campaign}`));
+    show(
+      "review-title",
+      "Review of ",
+      h("a", { href: `#job/${this.#campaign}` }, named({ kind: "campaign", number: this.#campaign }).toLowerCase()),
+    );
     show("review-error");
     show("review-body");
     this.#queue();
@@ -98,11 +95,8 @@ export class ReviewPage {
     return [title, this.#items(page, page.totals, { doubted: true })];
   }
 
-  async #request(options) {
-    const headers = { "X-Review-Key": localStorage.getItem(KEY_NAME) ?? "" };
-    const response = await fetch(`/jobs/${this.#campaign}/review?${this.#query}`, { headers, ...options });
-    if (!response.ok) throw new Error(await response.text());
-    return response.json();
+  #request(options) {
+    return request(`/jobs/${this.#campaign}/review?${this.#query}`, options);
   }
 
   #link(text, query, attributes = {}) {
@@ -135,17 +129,17 @@ export class ReviewPage {
       h(
         "dl",
         { class: "numbers" },
-        tile(STATES.kept, total("kept"), "besides your reference"),
+        tile(STATES.kept, total("kept"), "besides your examples"),
         tile(STATES.flagged, total("flagged"), "kept unless you drop them"),
         tile(STATES.withheld, total("withheld"), "for personal data"),
         tile(STATES.dropped, total("dropped"), "by you or by listeners"),
-        tile(STATES.rejected, total("rejected"), "by the validators, and unpaid"),
+        tile(STATES.rejected, total("rejected"), "by the automatic checks"),
       ),
       h("p", { class: "row" }, this.#link("Most doubted first", { doubted: true }, { class: "button" })),
       h("div", { class: "panel" }, table("Submissions", columns, submissions)),
       this.#pager(totals.submissions, pageSize),
-      nothing("Validators do not check that the labels and answers of invited people are right."),
-      nothing("Unchecked items were accepted although validators could not judge their class or language."),
+      nothing("The automatic checks do not show that the labels and answers of invited people are right."),
+      nothing("Unchecked items were accepted although those checks could not judge their class or language."),
       nothing(`Look at the data yourself: ${limits}.`),
     ];
   }
@@ -154,7 +148,7 @@ export class ReviewPage {
     return h(
       "div",
       { class: "row" },
-      submission.was_invited && tag("invited", "good"),
+      submission.was_invited && !submission.name && tag("invited", "good"),
       submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
       submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
     );
@@ -179,7 +173,7 @@ export class ReviewPage {
         "div",
         { class: "panel" },
         h("div", { class: "row spread" }, title, this.#submissionButtons(submission)),
-        facts(["from", h("code", {}, submission.contributor)]),
+        facts(["from", submission.name || h("code", {}, submission.contributor)]),
         this.#notes(submission),
       ),
       this.#items(page, submission, { submission: submission.number }),
@@ -208,7 +202,7 @@ export class ReviewPage {
     const labels = h(
       "div",
       { class: "row" },
-      this.#query.has("doubted") && this.#link(`No. ${submission}`, { submission }),
+      this.#query.has("doubted") && this.#link([`No. ${submission} `, h("bdi", {}, item.name)], { submission }),
       h("span", { class: "quiet" }, `Item ${index}`, state !== "kept" && ` · ${state}`),
       item.flags.map((flag) => tag(flag, "bad")),
       item.remarks.map((remark) => tag(remark)),

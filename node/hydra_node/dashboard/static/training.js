@@ -1,7 +1,8 @@
 // The first screen of a training job: its key figures and its curves.
 
 import { h, nothing, panel, table, tile } from "./dom.js";
-import { amount, count, percent, short, until, when } from "./format.js";
+import { amount, capitalized, count, isHosted, percent, short, until, when } from "./format.js";
+import { outcome } from "./outcome.js";
 import { linePlot } from "./plot.js";
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
@@ -25,7 +26,7 @@ export function validationMetric({ metric, value, step, is_latest: isLatest, bas
 
 function metricTile({ validation, holds_out_data: holdsOutData }) {
   if (!validation) {
-    const reason = holdsOutData === false ? "no data is held out" : "not measured on this machine";
+    const reason = holdsOutData === false ? "no data is held out" : "not measured here so far";
     return tile("Validation", "–", reason);
   }
   const { name, value, step, baseline } = validationMetric(validation);
@@ -39,42 +40,42 @@ function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
   const timeLeft = (value, ...note) => tile("Time left", value, note);
   const isComplete = progress.certified === progress.steps;
   if (ended) return timeLeft(isComplete ? "Done" : "Ended", when(endedAt));
-  if (isComplete) return timeLeft("Trained", "pay and refund follow");
+  if (isComplete) return timeLeft("Trained", isHosted() ? "the last checks follow" : "pay and refund follow");
   if (progress.stalled_at) return timeLeft("Stalled", "since ", when(progress.stalled_at));
   if (progress.end_at) return timeLeft(until(progress.end_at), "until ", when(progress.end_at));
-  return timeLeft("–", "deadline ", when(deadline));
+  return timeLeft("–", isHosted() ? "known after the first steps" : ["deadline ", when(deadline)]);
 }
 
 export function tiles(page) {
   const { steps, certified } = page.progress;
+  const budget = ["of ", amount(page.reward_wei), ", with fees"];
   const done = `${Math.floor((100 * certified) / steps)}%`;
   return [
     metricTile(page),
     tile("Progress", [done, progressBar(certified, steps, "Progress")], `${count(certified)} of ${count(steps)} steps`),
     timeTile(page),
-    tile(page.ended ? "Spend" : "Estimated spend", amount(page.spent_wei), [
-      "of ",
-      amount(page.reward_wei),
-      ", with fees",
-    ]),
+    !isHosted() && tile(page.ended ? "Spend" : "Estimated spend", amount(page.spent_wei), budget),
   ];
 }
 
 /** Create the section that says whether training has beaten what is free, with any texts that both models wrote. */
-export function assessment({ conclusion, has_failed: hasFailed, scores, examples }) {
+export function assessment({ conclusion, has_failed: hasFailed, scores, caveats, examples, outcome: results }) {
   const text = (name) => (example) => h("bdi", {}, example[name]);
   const columns = [
-    ["Prompt", text("prompt")],
+    examples[0]?.prompt && ["Prompt", text("prompt")],
     ["In the data", text("truth")],
     ["Untrained model", text("untrained")],
     ["Trained model", text("trained")],
   ];
-  return panel(
-    "Beside what is free",
-    h("p", { class: hasFailed ? "bad" : "" }, h("strong", {}, `${conclusion[0].toUpperCase()}${conclusion.slice(1)}.`)),
-    scores.map((line) => nothing(line)),
-    examples.length > 0 && table("Examples", examples[0].prompt ? columns : columns.slice(1), examples),
-  );
+  const verdict = h("p", { class: hasFailed ? "bad" : "" }, h("strong", {}, `${capitalized(conclusion)}.`));
+  const figures = scores.map((line) => nothing(line));
+  if (!results) return panel("Beside what is free", verdict, figures);
+  const warnings = caveats.map((each) => h("p", { class: "warning" }, `${capitalized(each)}.`));
+  const details = h("details", { id: "all-scores" }, h("summary", {}, "All figures"), figures);
+  return [
+    outcome(results, "Result", verdict, warnings, details),
+    examples.length > 0 && panel("Examples", table("Examples", columns, examples)),
+  ];
 }
 
 export function curves({ curves: all, validation, progress: { steps } }) {
@@ -100,6 +101,6 @@ export function curves({ curves: all, validation, progress: { steps } }) {
       format: short,
     }),
   ].filter(Boolean);
-  if (!figures.length) return panel("Loss", nothing("Curves appear once validators have certified the first steps."));
+  if (!figures.length) return panel("Loss", nothing("The curve appears once the first steps are done and checked."));
   return h("div", { class: "columns" }, figures);
 }

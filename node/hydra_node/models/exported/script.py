@@ -87,11 +87,17 @@ def write_script(folder: Path, recipe: Recipe, free_method: FreeMethod | None = 
     (folder / SCRIPT_FILE).write_text(text, encoding="utf-8", newline="\n")
 
 
+def placeholders_of(folder: Path) -> list[str]:
+    """Return what the script of the export in `folder` takes, such as ["RECORDING"], or [] if there is no script."""
+    script = folder / SCRIPT_FILE
+    synopsis = script.read_text(encoding="utf-8").splitlines()[0] if script.exists() else ""
+    return synopsis.partition(SCRIPT_FILE)[2].split()
+
+
 def script_command(folder: Path, sample: Path | None = None) -> str:
     """Return the command that runs an export's script, on the file `sample` or else on a placeholder such as TEXT."""
     script = folder / SCRIPT_FILE
-    synopsis = script.read_text(encoding="utf-8").splitlines()[0]
-    arguments = [_shorten(sample)] if sample else synopsis.partition(SCRIPT_FILE)[2].split()
+    arguments = [_shorten(sample)] if sample else placeholders_of(folder)
     python = Path(sys.executable)  # noqa: TID251  a script does not import from the current directory
     return terminal.shell_command([_shorten(python), _shorten(script), *arguments])
 

@@ -115,6 +115,7 @@ def _show(
         micro_batch=plan.micro_batch,
         samples_per_s=plan.samples_per_s,
         baseline=msgspec.to_builtins(baseline),
+        larger_models={each.name: each.relative_time for each in plan.other_sizes if each.relative_time > 1},
         appendix=details,
         **figures,
     )

@@ -75,6 +75,15 @@ class Delivery:
                 row[column.name] = images.encode(row[column.name])
         return row
 
+    def groups(self, item: Item) -> list[str]:
+        """Return the groups of an accepted item, such as "dialect: coast": its class, and its other categories.
+
+        The categories that a model reads are left out, since a table can have hundreds of them.
+        """
+        names = [each.name for each in self.columns if each.kind == "category" and each.role in ("label", "unused")]
+        row = items.parse(self.columns, item) if names else {}
+        return [f"{name}: {row[name]}" for name in names if row[name] is not None]
+
     def texts(self, item: Item) -> list[str]:
         """Return all that a contributor has written into an accepted item: texts, messages and categories."""
         return written_texts(self.contributed_columns, items.parse(self.columns, item))

@@ -5,6 +5,7 @@ therefore run the same steps at once.
 """
 
 import asyncio
+import json
 import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -178,6 +179,8 @@ def _download(host: Host, delivery: Delivery, ledger: ReviewStore, submission: i
     found = items.unpack(host.ipfs.cat(payload, limit, timeout=timeout))
     if len(found) != len(rows):
         raise MalformedSubmissionError(f"submission {submission} has {len(found)} items", expected=str(len(rows)))
-    accepted = [found[index] for index, row in enumerate(rows) if row["state"] != ItemState.REJECTED]
-    items.check(delivery.columns, accepted)
+    accepted = {index: found[index] for index, row in enumerate(rows) if row["state"] != ItemState.REJECTED}
+    items.check(delivery.columns, list(accepted.values()))
+    groups = [(json.dumps(delivery.groups(item)), submission, index) for index, item in accepted.items()]
+    ledger.write("UPDATE items SET groups = ? WHERE submission = ? AND item = ?", groups)
     return payload

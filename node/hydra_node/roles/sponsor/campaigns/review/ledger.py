@@ -24,6 +24,7 @@ The table `items` has a row for each of their items:
     personal_data, moderation    each screen's flags with commas between them, or NULL before it has read the item
     decision, corrections        the sponsor's `ItemVerdict`, and a JSON list of `Correction`s
     votes_for, votes_against     the listeners' tally, and in `heard` their reason against the item
+    groups                       a JSON list of its `Delivery.groups`, once its payload is stored
     lot                          a random number, which orders the clips that nobody doubts
 
 In the table `votes`, a row without a verdict is a clip that is assigned to a listener.
@@ -61,7 +62,7 @@ CREATE TABLE IF NOT EXISTS submissions (
 CREATE TABLE IF NOT EXISTS items (
     campaign, submission INTEGER REFERENCES submissions ON DELETE CASCADE, item, advice, score, score_reason, anomaly,
     clip, doubt, fault, personal_data, moderation, decision, corrections, votes_for DEFAULT 0, votes_against DEFAULT 0,
-    heard, lot DEFAULT (random()), PRIMARY KEY (submission, item)
+    heard, groups, lot DEFAULT (random()), PRIMARY KEY (submission, item)
 );
 CREATE TABLE IF NOT EXISTS votes (
     campaign, submission INTEGER REFERENCES submissions ON DELETE CASCADE, item, listener, verdict, ticket, assigned_at,

@@ -178,6 +178,12 @@ class Review:
             people.append(ReviewedPerson(name, invitation, account, submitted, kept, seconds, votes, contributor_id))
         return people
 
+    def groups(self) -> list[tuple[str, int, float]]:
+        """Return each class and other category, as submitted, with its items and seconds in the dataset so far."""
+        query = f"""SELECT value, count(*), round(total(json_extract(clip, '$.seconds')), 1)
+            FROM reviewed, json_each(groups) WHERE state IN (?, ?) AND {_LISTED} GROUP BY value ORDER BY 2 DESC"""
+        return list(map(tuple, self._ledger.read(query, *IN_DATASET, self._delivery.campaign)))
+
     def write_sheet(self, out: str | Path) -> None:
         """Write the result of `people` to the new CSV file `out`. It undoes the pseudonyms, so do not publish it."""
         with atomic_create(Path(out)) as temporary, temporary.open("w", encoding="utf-8", newline="") as file:

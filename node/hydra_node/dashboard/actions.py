@@ -1,0 +1,243 @@
+"""The slow things that the page can ask for, such as planning a job. Each is a form's fields and a call of `Client`.
+
+An action runs again from its start if the computer was switched off meanwhile, so every `run` is safe to repeat.
+"""
+
+import contextlib
+import io
+import runpy
+import shutil
+import sys
+from pathlib import Path
+from typing import Annotated, Any, ClassVar
+
+import msgspec
+
+from hydra_node.client.client import Client
+from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy
+from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import AUTO_MODEL
+from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
+from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.system import filesystem
+
+FILES, DRAFT, OUTPUT = "files", "draft", "output"
+"""The folders of a task: for its uploads, for what it is writing, and for what it has written."""
+Number = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
+
+
+class Action(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknown_fields=True):
+    """Something slow that the page asks for.
+
+    Attributes:
+        needs_host: Whether the action would spend money on a public chain, and is therefore refused there.
+        request_id: A random name for this one request, so that a repetition finds the job that it has opened.
+    """
+
+    needs_host: ClassVar[bool] = True
+    request_id: str = ""
+
+    @property
+    def task_name(self) -> str:
+        """The name of the action's task. A later action with the same name replaces this one."""
+        return str(self.__struct_config__.tag)
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        """Do the work in a task's `folder`, and return the result as JSON values. Raises HydraError."""
+        raise NotImplementedError
+
+
+class _Columns(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """The `ReadOptions` that the forms offer. The lists `drop` and `use` are separated by commas."""
+
+    label: str = ""
+    text: str = ""
+    completion: str = ""
+    sheet: str = ""
+    encoding: str = ""
+    drop: str = ""
+    use: str = ""
+    skip_unlabeled: bool = False
+    skip_unusable: bool = False
+    personal_data: PersonalDataChoice = "stop"
+
+    def to_options(self) -> ReadOptions:
+        fields = msgspec.structs.asdict(self)
+        for name in ("drop", "use"):
+            fields[name] = tuple(each.strip() for each in fields[name].split(",") if each.strip())
+        return ReadOptions(**fields)
+
+
+def _uploaded(folder: Path, field: str) -> str:
+    """Return the path of the file or folder that a form's `field` has sent, or "" if it has sent none."""
+    parent = folder / FILES / field
+    entries = list(parent.glob("*"))
+    if not entries:
+        return ""
+    return str(entries[0] if len(entries) == 1 else parent)
+
+
+class Collect(Action, tag="collect"):
+    """Open a campaign for recordings of the uploaded `prompts`, or for more items like the uploaded `reference`."""
+
+    license: str
+    consent: str
+    title: str = ""
+    instructions: str = ""
+    language: str = ""
+    hours: float | None = None
+    items: int | None = None
+    columns: _Columns = msgspec.field(default_factory=_Columns)
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        request = CampaignRequest(
+            prompts=_uploaded(folder, "prompts"),
+            reference=_uploaded(folder, "reference"),
+            columns=self.columns.to_options(),
+            title=self.title,
+            instructions=self.instructions,
+            languages=self.language.lower().split(),
+            hours=self.hours,
+            items=self.items,
+            license_name=self.license,
+            consent=self.consent,
+            request_id=self.request_id,
+        )
+        return {"campaign": client.create_campaign(request).number}
+
+
+class PlanJob(Action, tag="plan"):
+    """Plan a job on the data of a `campaign`, or else on the uploaded `data`. Nothing is opened or published."""
+
+    title: str = ""
+    campaign: Number | None = None
+    columns: _Columns = msgspec.field(default_factory=_Columns)
+
+    @property
+    def task_name(self) -> str:
+        return "train"  # shared with `Train`, which thereby finds the uploaded file
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        return {"plan": msgspec.to_builtins(client.plan_job(self._request(client, folder, AUTO_MODEL, None)))}
+
+    def _request(self, client: Client, folder: Path, model: str, epochs: float | None) -> JobRequest:
+        data = _uploaded(folder, "data")
+        if self.campaign:
+            # An open campaign grows. With its later items, a repetition would be another request, and a second job.
+            snapshot = folder / f"dataset-{self.request_id}"
+            if not snapshot.exists():
+                filesystem.write_private(snapshot, client.dataset(f"campaign:{self.campaign}").cid.encode())
+            data = snapshot.read_text(encoding="utf-8")
+        return JobRequest(
+            data=data,
+            columns=self.columns.to_options(),
+            model=model,
+            title=self.title,
+            training=TrainingOptions(epochs=epochs, min_trainers=1),
+            request_id=self.request_id,
+        )
+
+
+class Train(PlanJob, tag="train"):
+    """Open the job that was planned, with the `model` and the `epochs` of one of the plan's choices."""
+
+    model: str = AUTO_MODEL
+    epochs: float | None = None
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        return {"job": client.create_job(self._request(client, folder, self.model, self.epochs)).number}
+
+
+class Volunteer(Action, tag="volunteer"):
+    """Let this computer train in the background."""
+
+    def run(self, client: Client, _folder: Path) -> dict[str, Any]:
+        return {"pid": client.volunteer.start()}
+
+
+class _OnOneJob(Action):
+    """An action on the job or campaign with this `number`, which costs nothing on any network."""
+
+    needs_host = False
+    number: Number
+
+    @property
+    def task_name(self) -> str:
+        return f"{super().task_name}-{self.number}"
+
+
+class ExportModel(_OnOneJob, tag="model"):
+    """Score a job's model, and save it as a folder and as a zip file.
+
+    Attributes:
+        has_job_ended: Set by the dashboard when it repeats an early export, for a card with the audit's result.
+    """
+
+    has_job_ended: bool = False
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        job = client.job(self.number)
+        out = folder / DRAFT / f"hydra-job-{self.number}"
+        exported = job.export(out)
+        _archive(client, out)
+        if not exported.metrics:  # as for somebody else's job
+            try:
+                job.measure()
+            except HydraError as error:
+                client.session.note(f"warning: the model was not measured: {error}")
+        from hydra_node.models.exported.script import placeholders_of  # imports pyarrow
+
+        return {"step": exported.step, "is_final": exported.is_final, "inputs": placeholders_of(out)}
+
+
+class ExportDataset(_OnOneJob, tag="dataset"):
+    """Save what a campaign's review keeps as a zip file."""
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        out = folder / DRAFT / f"hydra-dataset-{self.number}"
+        count = client.dataset(f"campaign:{self.number}").export(out)
+        _archive(client, out)
+        filesystem.remove(out)
+        return {"items": count}
+
+
+class Compare(_OnOneJob, tag="compare"):
+    """Score an `earlier` job's model and this job's on the rows that this job has held out."""
+
+    earlier: Number
+
+    def run(self, client: Client, _folder: Path) -> dict[str, Any]:
+        _, outcome = client.evaluate(self.earlier, self.number)
+        return {"outcome": msgspec.to_builtins(outcome)}
+
+
+class Predict(_OnOneJob, tag="predict"):
+    """Run an exported model on some `texts` or on the uploaded `input`, with the script that its download has."""
+
+    texts: list[str] = []
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        export = folder.parent / ExportModel(number=self.number).task_name / OUTPUT
+        script = next(export.glob("*/predict.py"), None)
+        if script is None:
+            raise HydraError(f"the model of job {self.number} is not prepared", remedy="prepare it on the job's page")
+        client.session.report(Busy("running the model"))
+        # The script runs within this process, because every user of the computer can read a child's arguments.
+        sys.argv = [str(script), *(self.texts or [_uploaded(folder, "input")])]
+        try:
+            with contextlib.redirect_stdout(io.StringIO()) as answer:
+                runpy.run_path(str(script))
+        except SystemExit as refusal:
+            raise HydraError(str(refusal.code).removeprefix("error: ")) from None
+        return {"answer": answer.getvalue().strip()}
+
+
+def _archive(client: Client, folder: Path) -> None:
+    """Write a folder to a zip file of the same name beside it."""
+    client.session.report(Busy("packing the download"))
+    shutil.make_archive(str(folder), "zip", folder.parent, folder.name)
+
+
+AnyAction = Collect | PlanJob | Train | Volunteer | ExportModel | ExportDataset | Compare | Predict

@@ -1,0 +1,76 @@
+"""The things that a button does within a moment, such as confirming a person. Slower things are `actions`."""
+
+from enum import StrEnum, auto
+from typing import Any
+
+import msgspec
+
+from hydra_node.client.client import Client
+from hydra_node.dashboard.group import with_qr_code
+from hydra_node.errors import HydraError
+from hydra_node.hosting.network import HostedNetwork
+from hydra_node.roles.sponsor import escrow
+
+
+class CommandKind(StrEnum):
+    """What a `Command` does."""
+
+    PAUSE = auto()
+    RESUME = auto()
+    CANCEL = auto()
+    INVITE = auto()
+    CLOSE_INVITATION = auto()
+    CONFIRM_PEOPLE = auto()
+    SHOW_LINK = auto()
+    REPLACE_LINK = auto()
+    REMOVE_PERSON = auto()
+    ALLOW_MEMBER = auto()
+    FORBID_MEMBER = auto()
+    REMOVE_MEMBER = auto()
+
+
+class Command(msgspec.Struct, forbid_unknown_fields=True):
+    """A press of a button.
+
+    Attributes:
+        name: The person or member whom the command concerns.
+        names: The people to confirm.
+        number: The job, campaign or invitation; or the hours of a pause; or how many people an invitation admits.
+    """
+
+    kind: CommandKind
+    name: str = ""
+    names: list[str] = []
+    number: int = 0
+
+
+def run(command: Command, client: Client, network: HostedNetwork) -> dict[str, Any]:
+    """Carry out a command, and return the link to show with its QR code, if any. Blocking. Raises HydraError."""
+    match command.kind:
+        case CommandKind.PAUSE:
+            client.volunteer.pause(command.number or None)
+        case CommandKind.RESUME:
+            client.volunteer.resume()
+        case CommandKind.CANCEL:
+            _cancel(client, command.number)
+        case CommandKind.INVITE:
+            network.invite(people=command.number)
+        case CommandKind.CLOSE_INVITATION:
+            network.revoke(command.number)
+        case CommandKind.CONFIRM_PEOPLE if command.names:  # no names would mean everybody, also those who just came
+            network.confirm_people(*command.names)
+        case CommandKind.SHOW_LINK | CommandKind.REPLACE_LINK:
+            return with_qr_code(network.person_link(command.name, replace=command.kind is CommandKind.REPLACE_LINK))
+        case CommandKind.REMOVE_PERSON:
+            network.remove_person(command.name)
+        case CommandKind.ALLOW_MEMBER | CommandKind.FORBID_MEMBER:
+            network.allow(command.name, may_sponsor=command.kind is CommandKind.ALLOW_MEMBER)
+        case CommandKind.REMOVE_MEMBER:
+            network.remove(command.name)
+    return {}
+
+
+def _cancel(client: Client, number: int) -> None:
+    if client.session.host_key is None:
+        raise HydraError("the dashboard signs nothing on a public chain", remedy=f"run: hydra-node job cancel {number}")
+    escrow.cancel(client.session, number)  # as `Job.cancel` and `Campaign.cancel` both do

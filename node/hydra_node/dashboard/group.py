@@ -1,0 +1,60 @@
+"""The JSON that describes a hosted network: its invitations, its people and its computers."""
+
+from dataclasses import asdict
+from functools import lru_cache
+from typing import Any
+
+import segno
+
+from hydra_node.client.client import Client
+from hydra_node.daemon.activity import TrainerState
+from hydra_node.hosting.network import HostedNetwork, InvitationLinks
+
+
+def describe_group(client: Client, network: HostedNetwork, *, with_members: bool) -> dict[str, Any]:
+    """Return what the client's user may know of the network. Only its owner gets the links and the people. Blocking.
+
+    Args:
+        client: A member of a hosted network.
+        network: The network that the client's home hosts, if it hosts any.
+        with_members: Whether to add what each member has contributed, which takes a request for each.
+
+    Raises:
+        HydraError: The host does not answer.
+    """
+    is_volunteering = any(each.state is not TrainerState.STOPPED for each in client.volunteer.status().trainers)
+    group: dict[str, Any] = {
+        "computers": client.computers(),
+        "is_volunteering": is_volunteering,
+        "is_owner": network.is_own,
+    }
+    if not network.is_own:
+        return group
+    status = network.status()
+    members = network.members() if with_members else []
+    return group | {
+        "problems": status.problems,
+        "advice": status.advice,
+        "invitations": [_invitation(each) for each in status.invitations],
+        "people": network.people(),
+        "members": [asdict(each) | {"is_owner": each.address == client.address} for each in members],
+    }
+
+
+def _invitation(links: InvitationLinks) -> dict[str, Any]:
+    by_address = links.page_link_by_address != links.page_link and with_qr_code(links.page_link_by_address)
+    return {
+        "number": links.number,
+        "places_left": links.places_left,
+        "uses_left": links.uses_left,
+        "for_phones": with_qr_code(links.page_link),
+        "by_address": by_address,
+        "for_computers": links.link,
+        "has_own_certificate": links.has_own_certificate,
+    }
+
+
+@lru_cache(maxsize=64)
+def with_qr_code(link: str) -> dict[str, str]:
+    """Return a `link` together with its QR code as a data URL, under the key `image`."""
+    return {"link": link, "image": segno.make_qr(link).svg_data_uri(light="white", omitsize=True)}

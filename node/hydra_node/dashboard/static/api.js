@@ -1,0 +1,56 @@
+// Requests to the dashboard's server, which answers only those that show its key.
+
+const KEY_NAME = "key";
+
+/** Move the key of a link from the address bar into this origin's storage, and go to the first page. */
+export function takeKey() {
+  const key = /^#key=([\w-]+)$/.exec(location.hash)?.[1];
+  if (!key) return;
+  localStorage.setItem(KEY_NAME, key);
+  history.replaceState(null, "", "#overview");
+}
+
+/** The server cannot be reached, or no longer knows this page's key. Only a new link helps. */
+export class DisconnectedError extends Error {}
+
+/** Return the server's JSON. Any error other than an abort has a message for the user. */
+export async function request(path, options = {}) {
+  const headers = { Authorization: `Bearer ${localStorage.getItem(KEY_NAME) ?? ""}` };
+  const response = await fetch(path, { headers, ...options }).catch((error) => {
+    throw options.signal?.aborted ? error : new DisconnectedError("Hydra does not answer.");
+  });
+  if (response.status === 401) throw new DisconnectedError(await response.text());
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
+/** Ask the page to fetch its data at once, since something has just changed. */
+export const refresh = () => dispatchEvent(new Event("refresh"));
+
+/** Send a request that changes something, and return the answer. */
+export async function send(path, body, method = "POST") {
+  try {
+    return await request(path, { method, body });
+  } finally {
+    refresh();
+  }
+}
+
+/** Run one of the server's quick commands, as dashboard/commands.py lists them. */
+export const command = (kind, fields = {}) => send("/commands", JSON.stringify({ kind, ...fields }));
+
+/**
+ * Start one of the server's slow actions, as dashboard/actions.py lists them.
+ *
+ * @param {Record<string, any>} action Its fields, with its name under the key `action`.
+ * @param {[string, File][]} files Each file with the name of its form field.
+ */
+export function startTask(action, files = []) {
+  const form = new FormData();
+  form.append("action", JSON.stringify(action));
+  for (const [field, file] of files) form.append(field, file, file.webkitRelativePath || file.name);
+  return send("/tasks", form);
+}
+
+/** Stop a task if it runs, and delete it. */
+export const deleteTask = (name) => send(`/tasks/${name}`, undefined, "DELETE");

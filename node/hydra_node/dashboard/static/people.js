@@ -1,0 +1,212 @@
+// The People page of a hosted network: its codes, the people on phones, and the computers that can train.
+
+import { command, startTask } from "./api.js";
+import { at, h, nothing, panel, show, table, update } from "./dom.js";
+import { capitalized, count } from "./format.js";
+import { button, progress } from "./tasks.js";
+
+const PERSON_STATES = { unconfirmed: "waits for you", confirmed: "confirmed", removed: "removed" };
+const CERTIFICATE_ADVICE = `The phone warns that the page is not private, because this computer has made its own
+  certificate. Choose “Advanced” or “Show details”, and go on. Do so only on a Wi-Fi that you trust: a phone cannot tell
+  this computer from an impostor in the same network.`;
+
+const qrCode = ({ image }, name) => h("img", { class: "qr", src: image, alt: `QR code: ${name}` });
+const selectable = (text) => h("code", { class: "selectable" }, text);
+const small = (id, text, subject, act, question) =>
+  button(id, text, act, { kind: "plain", label: `${text}: ${subject}`, question });
+
+/** Show a QR code alone, as large as the screen allows, and ready to print. */
+function present(title, code, explanation) {
+  show(
+    "poster-body",
+    h("h2", { id: "poster-title" }, title),
+    qrCode(code, title),
+    h("p", {}, explanation),
+    selectable(code.link),
+  );
+  at("poster").showModal();
+}
+at("poster-print").addEventListener("click", () => print());
+at("poster-close").addEventListener("click", () => at("poster").close());
+
+/** Create the panel with which people join through one invitation. */
+export function invitationPanel(invitation, title, advice) {
+  const { number, for_phones: code, by_address: fallback } = invitation;
+  const steps = [
+    "Scan this code with your phone's camera, and open the link. ",
+    invitation.has_own_certificate && CERTIFICATE_ADVICE,
+  ];
+  const enlarge = (id, text, shown) =>
+    button(`${id}-${number}`, text, async () => present(title, shown, steps), { kind: "plain" });
+  const question = "Close this code? Nobody new can join with it. Those who have joined stay.";
+  const close = () => command("close_invitation", { number });
+  return h(
+    "section",
+    { class: "panel invitation" },
+    qrCode(code, "the link for phones"),
+    h(
+      "div",
+      {},
+      h("h2", {}, `Invite people with code ${number}`),
+      h(
+        "p",
+        {},
+        `They scan it with a phone, or open the link below. ${count(invitation.places_left)} places are left.`,
+      ),
+      h("p", {}, selectable(code.link)),
+      h(
+        "p",
+        { class: "buttons" },
+        enlarge("show", "Show large, or print", code),
+        button(`close-${number}`, "Close this code", close, { kind: "plain", question }),
+      ),
+      h(
+        "details",
+        { id: `help-${number}` },
+        h("summary", {}, "If a phone cannot connect"),
+        invitation.has_own_certificate && h("p", {}, CERTIFICATE_ADVICE),
+        fallback &&
+          h("p", {}, "If the phone does not find the page: ", enlarge("fallback", "Show the other code", fallback)),
+        h("p", {}, capitalized(advice || "check that the phone is online, and that your proxy or tunnel runs")),
+      ),
+      h(
+        "details",
+        { id: `lend-${number}` },
+        h("summary", {}, "To lend a laptop for training"),
+        h("p", {}, "A confirmed person opens their own link on the laptop, and presses “Start computing”."),
+        h("p", {}, "With Hydra installed, a laptop is faster and trains any model. Send this only to your group:"),
+        selectable(`hydra-node volunteer start "${invitation.for_computers}"`),
+      ),
+    ),
+  );
+}
+
+/** Create the call to confirm those who have joined, or nothing if nobody waits. */
+export function waitingPeople(people) {
+  const names = people.filter((each) => each.state === "unconfirmed").map((each) => each.name);
+  if (names.length === 0) return null;
+  return h(
+    "section",
+    { class: "panel attention" },
+    h("h2", {}, names.length === 1 ? "One person waits for you" : `${count(names.length)} people wait for you`),
+    h(
+      "p",
+      {},
+      names.map((name, index) => [index > 0 && ", ", h("bdi", {}, name)]),
+    ),
+    nothing(
+      "They can already give data. Once confirmed, they can also check recordings and lend a laptop. Anybody can scan the code twice, so first see that each name is a different person.",
+    ),
+    h(
+      "p",
+      { class: "buttons" },
+      button("confirm-all", "Confirm all", () => command("confirm_people", { names })),
+    ),
+  );
+}
+
+function personButtons({ name, number, state }) {
+  const own = "This link is only for you. It opens your page on any phone or laptop.";
+  const link = (kind) => async () => present(name, await command(kind, { name }), own);
+  const replacing = `Give ${name} a new link? The old one stops working. All that they gave stays theirs.`;
+  const removing = `Remove ${name}? Their checks no longer count. What they gave stays, unless you drop it.`;
+  const confirmText = state === "removed" ? "Admit again" : "Confirm";
+  return h(
+    "div",
+    { class: "row" },
+    state !== "confirmed" &&
+      small(`confirm-${number}`, confirmText, name, () => command("confirm_people", { names: [name] })),
+    small(`link-${number}`, "Show link", name, link("show_link")),
+    small(`replace-${number}`, "Replace link", name, link("replace_link"), replacing),
+    state !== "removed" &&
+      small(`remove-${number}`, "Remove", name, () => command("remove_person", { name }), removing),
+  );
+}
+
+const PERSON_COLUMNS = [
+  ["Name", (each) => h("bdi", {}, each.name)],
+  [
+    "Status",
+    (each) => [
+      h("span", { class: "tag", "data-state": each.state }, PERSON_STATES[each.state]),
+      each.barred && h("div", { class: "bad" }, "A tab of theirs computed wrongly, and gets no more work"),
+    ],
+  ],
+  ["Items given", (each) => count(each.items), "number"],
+  ["Samples trained", (each) => count(each.samples), "number"],
+  ["Actions", personButtons],
+];
+
+const COMPUTER_COLUMNS = [
+  ["Computer", (each) => [h("bdi", {}, each.name), each.is_tab && " (browser tab)"]],
+  [
+    "Status",
+    (each) => [h("span", { class: "tag", "data-state": each.state }, each.state), " ", h("bdi", {}, each.reason)],
+  ],
+];
+
+function memberButtons({ name, address, may_sponsor: maySponsor, is_owner: isOwner }) {
+  if (isOwner) return "This computer";
+  const [text, kind] = maySponsor
+    ? ["Stop letting it start work", "forbid_member"]
+    : ["Let it start collections and jobs", "allow_member"];
+  const removing = `Remove ${name}? This ends what it has started, and closes the code with which it has joined.`;
+  return h(
+    "div",
+    { class: "row" },
+    small(`allow-${address}`, text, name, () => command(kind, { name })),
+    small(`remove-${address}`, "Remove", name, () => command("remove_member", { name }), removing),
+  );
+}
+
+/** Create the panel that says which computers can train, or why not. With `members`, it also offers to manage them. */
+export function computersPanel({ computers }, volunteering, members = []) {
+  const ofMember = (content) => (computer) => {
+    const member = !computer.is_tab && members.find((each) => each.name === computer.name);
+    return member ? content(member) : "";
+  };
+  const memberColumns = [
+    ["Samples trained", ofMember((each) => count(each.samples)), "number"],
+    ["Items given", ofMember((each) => count(each.items)), "number"],
+    ["Actions", ofMember(memberButtons)],
+  ];
+  return panel(
+    "Computers",
+    table("Computers", [...COMPUTER_COLUMNS, ...(members.length > 0 ? memberColumns : [])], computers),
+    nothing("A confirmed person lends a laptop by opening their link on it, and pressing “Start computing”."),
+    volunteering,
+  );
+}
+
+/** Create the button that lets this computer train, or its progress. Nothing once this computer does. */
+export function volunteerButton(isVolunteering, task) {
+  const start = button("volunteer", "Train on this computer", () => startTask({ action: "volunteer" }), {
+    kind: "plain",
+  });
+  return (
+    !isVolunteering && [task?.state !== "running" && h("p", { class: "buttons" }, start), progress("volunteer", task)]
+  );
+}
+
+at("invite").addEventListener("submit", (event) => {
+  event.preventDefault();
+  command("invite", { number: at("invite-places").value }).catch((error) => alert(error.message));
+});
+
+export function people({ group, tasks }) {
+  if (!group?.is_owner) return;
+  const { invitations, people: everybody, members, computers, advice, is_volunteering: isVolunteering } = group;
+  update("people-waiting", everybody, () => waitingPeople(everybody));
+  update("people-list", everybody, () =>
+    panel(
+      "People",
+      everybody.length > 0
+        ? table("People", PERSON_COLUMNS, everybody)
+        : nothing("Nobody has joined yet. Show them a code from below."),
+    ),
+  );
+  update("people-computers", [computers, members, isVolunteering, tasks.volunteer], () =>
+    computersPanel(group, volunteerButton(isVolunteering, tasks.volunteer), members),
+  );
+  update("people-codes", invitations, () => invitations.map((each) => invitationPanel(each, "Join us", advice)));
+}

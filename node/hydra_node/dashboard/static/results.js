@@ -1,0 +1,155 @@
+// What a job has produced: the Results page, and on a job's page the download, the box to try it, and comparisons.
+
+import { startTask } from "./api.js";
+import { at, h, nothing, panel, show, table, update } from "./dom.js";
+import { count, size } from "./format.js";
+import { change, figure, interval, outcome } from "./outcome.js";
+import { button, progress } from "./tasks.js";
+
+/** What a model's script takes, by its placeholder: the title of the field, and the files that the field accepts. */
+const FILE_INPUTS = {
+  RECORDING: ["Or choose a recording", "audio/*"],
+  PHOTO: ["Choose a photo", "image/*"],
+  "ROWS.csv": ["Choose a CSV file with rows", ".csv"],
+  "ARRAYS.npy": ["Choose a NumPy file", ".npy"],
+};
+const MAX_RECORDING_MS = 120_000;
+
+const SCORE_COLUMNS = [
+  [
+    "Job",
+    (job) =>
+      h("a", { id: `result-${job.number}`, href: `#job/${job.number}` }, `${job.number}. `, h("bdi", {}, job.title)),
+  ],
+  ["Measure", (job) => job.score.metric],
+  ["Without training", ({ score }) => figure(score.metric, score.change.reference.value), "number"],
+  ["Trained", ({ score }) => h("strong", {}, figure(score.metric, score.trained.value)), "number"],
+  ["95% interval", ({ score }) => interval(score.metric, score.trained), "number"],
+  ["Tested on", ({ score }) => count(score.trained.rows), "number"],
+  ["Change", ({ score }) => change(score.metric, score.change), "number"],
+];
+
+/** Create the table of all jobs that have a result. `columns` are added to it. */
+function scoreTable(jobs, ...columns) {
+  return [
+    table("Results", [...SCORE_COLUMNS, ...columns], jobs),
+    nothing("Each job is tested on its own held-out data. Only a comparison on the same data shows which is better."),
+  ];
+}
+
+export function results({ page }) {
+  const scored = page.scored_jobs;
+  const start = [
+    "No model is finished yet. ",
+    h("a", { href: "#train" }, "Train one"),
+    ", and its result appears here.",
+  ];
+  update("results-list", scored, () =>
+    h("div", { class: "panel" }, scored.length > 0 ? scoreTable(scored) : h("p", {}, start)),
+  );
+}
+
+/** Create the panel that sets a job beside the other `jobs`, and compares it with one of them on the same data. */
+export function besideOthers(number, jobs, task) {
+  const own = jobs.find((job) => job.number === number)?.score;
+  const comparable = jobs.filter((job) => job.score.metric === own?.metric);
+  if (comparable.length < 2) return null;
+  const compare = (job) => {
+    const start = () => startTask({ action: "compare", number, earlier: job.number });
+    return job.number === number
+      ? "This job"
+      : button(`compare-${job.number}`, `Compare with job ${job.number}`, start, { kind: "plain" });
+  };
+  return [
+    panel(
+      "Beside your other jobs",
+      scoreTable(comparable, ["On the same data", compare]),
+      progress(`compare-${number}`, task),
+    ),
+    task?.result.outcome && outcome(task.result.outcome, `Compared with job ${task.action.earlier}`),
+  ];
+}
+
+/** Create the panel with a job's download. `page.model` names the final checkpoint once there is one. */
+export function modelPanel({ number, model: finalModel }, task) {
+  const name = `model-${number}`;
+  const { download, result = {}, state } = task ?? {};
+  const prepare = () => startTask({ action: "model", number });
+  const title = download ? "Prepare it again" : "Prepare the model so far";
+  const canPrepare = state !== "running" && !result.is_final;
+  return panel(
+    ["Model ", !finalModel && h("span", { class: "tag" }, "not final")],
+    state === "waiting" && nothing("When training ends, the model is tested and prepared here by itself."),
+    download && nothing("The download has the model, a description of it, and a script that runs it."),
+    h(
+      "p",
+      { class: "buttons" },
+      download && h("a", { class: "button", href: download.url }, `Download the model (${size(download.size)})`),
+      canPrepare &&
+        button("prepare", finalModel && !download ? "Prepare the model" : title, prepare, { kind: "plain" }),
+    ),
+    progress(name, task),
+    task?.notes.filter((text) => /warning/i.test(text)).map((text) => h("p", { class: "warning" }, text)),
+  );
+}
+
+/** Create a button that records from the microphone until it is pressed again, and then passes a file to `use`. */
+function recordButton(use) {
+  let recorder;
+  const record = button("record", "Record", async () => {
+    if (recorder?.state === "recording") return recorder.stop();
+    const stream = await navigator.mediaDevices.getUserMedia({ audio: true });
+    recorder = new MediaRecorder(stream);
+    const timer = setTimeout(() => recorder.stop(), MAX_RECORDING_MS);
+    recorder.addEventListener("dataavailable", ({ data }) => {
+      clearTimeout(timer);
+      for (const track of stream.getTracks()) track.stop();
+      record.textContent = "Record";
+      use(new File([data], "recording"));
+    });
+    recorder.start();
+    record.textContent = "Stop, and write it down";
+  });
+  return record;
+}
+
+/** Create the box in which a model is tried. `inputs` are the placeholders of its script, such as ["TEXT"]. */
+function tryBox(number, inputs) {
+  const predict = (texts, files = []) =>
+    startTask({ action: "predict", number, texts }, files).catch((error) =>
+      show("try-answer", h("p", { class: "bad" }, error.message)),
+    );
+  const useFile = (file) => file && predict([], [["input", file]]);
+  const field = (title, control) => h("div", { class: "field" }, h("label", { for: control.id }, title), control);
+  const answer = h("div", { id: "try-answer", "aria-live": "polite" });
+  const [title, accept] = FILE_INPUTS[inputs[0]] ?? [];
+  if (title) {
+    const picker = h("input", { id: "try-file", type: "file", accept, change: () => useFile(picker.files[0]) });
+    return panel(
+      "Try the model",
+      inputs[0] === "RECORDING" && h("p", {}, recordButton(useFile)),
+      field(title, picker),
+      answer,
+    );
+  }
+  const texts = inputs.map((_, index) => h("textarea", { id: `try-text-${index}`, dir: "auto", required: true }));
+  const submit = (event) => {
+    event.preventDefault();
+    predict(texts.map((each) => each.value));
+  };
+  const fields = texts.map((each, index) => field(index === 0 ? "Type a text" : "Type the second text", each));
+  return panel("Try the model", h("form", { submit }, fields, h("button", {}, "Try it")), answer);
+}
+
+/** Show the box to try a job's model once that is prepared, and the latest answer. */
+export function showTryBox(number, tasks) {
+  const inputs = tasks[`model-${number}`]?.result.inputs;
+  // While the model is prepared again, its task has no result. The box then stays, with what was typed into it.
+  if (inputs?.length > 0) update("job-try", inputs, () => tryBox(number, inputs));
+  if (!at("try-answer")) return;
+  const task = tasks[`predict-${number}`];
+  update("try-answer", task, () => [
+    progress(`predict-${number}`, task),
+    task?.state === "done" && h("output", { dir: "auto" }, task.result.answer || "(The model has written nothing.)"),
+  ]);
+}

@@ -1,0 +1,125 @@
+// Buttons and forms that make the server do something, and the progress of what takes long.
+
+import { deleteTask, startTask } from "./api.js";
+import { at, h, show, update } from "./dom.js";
+import { capitalized, since } from "./format.js";
+
+/**
+ * Create a button that runs an asynchronous `act`, and shows that it is busy meanwhile. A failure opens a dialog.
+ *
+ * @param {{question?: string, kind?: string, label?: string}} options A `question` is asked first.
+ */
+export function button(id, text, act, { question, kind, label } = {}) {
+  const click = async ({ currentTarget: pressed }) => {
+    if (pressed.ariaBusy || (question && !confirm(question))) return;
+    pressed.ariaBusy = "true"; // a disabled button would lose the keyboard's focus
+    await act().catch((error) => alert(`${text}: ${error.message}`));
+    pressed.ariaBusy = null;
+  };
+  return h("button", { id, type: "button", class: kind, "aria-label": label, click }, text);
+}
+
+/** Create the list of a task's remarks. Its warnings are in view, and the others on request. */
+export function notes(name, task) {
+  const isWarning = (text) => /warning/i.test(text);
+  const others = task.notes.filter((text) => !isWarning(text));
+  const list = h(
+    "ul",
+    {},
+    others.map((text) => h("li", {}, capitalized(text))),
+  );
+  return [
+    task.notes.filter(isWarning).map((text) => h("p", { class: "warning" }, capitalized(text))),
+    others.length > 0 && h("details", { id: `${name}-notes` }, h("summary", {}, "What Hydra did with the data"), list),
+  ];
+}
+
+/** Create the line that says what a running task is doing, or why a task has failed. */
+export function progress(name, task) {
+  if (task?.state === "failed") return h("p", { class: "bad", role: "alert" }, capitalized(task.error));
+  if (task?.state !== "running") return null;
+  return h(
+    "div",
+    { class: "working" },
+    h("p", { role: "status" }, capitalized(task.stage), " …"),
+    h("span", { class: "quiet" }, since(task.started_at), " so far. You can close this page."),
+    button(`${name}-cancel`, "Cancel", () => deleteTask(name), { kind: "plain" }),
+  );
+}
+
+/** Return a form's action and its files. A control named `columns.label` fills the field `label` of `columns`. */
+function readForm(form) {
+  const action = {};
+  const files = [];
+  for (const [name, value] of new FormData(form)) {
+    if (value instanceof File) {
+      if (value.name) files.push([name, value]);
+    } else if (value && name.startsWith("columns.")) {
+      action.columns = { ...action.columns, [name.slice("columns.".length)]: value };
+    } else if (value && name !== "kind") action[name] = value;
+  }
+  return { action, files };
+}
+
+/** Return the control of a form that stands for a flag of the command line, such as `--personal-data`. */
+function controlFor(form, flag) {
+  const name = flag.slice(2).replaceAll("-", "_");
+  return form.querySelector(`:is([name="${name}"], [name="columns.${name}"]):enabled`);
+}
+
+/** Show an error beside the field that it begins with, or else beside the file. Flags become the titles of fields. */
+function showError(form, error) {
+  for (const each of form.querySelectorAll(".field-error")) each.remove();
+  for (const each of form.querySelectorAll("[aria-invalid]")) each.ariaInvalid = null;
+  if (!error) return;
+  const text = error.replace(/--[a-z][a-z-]*/g, (flag) => {
+    const control = controlFor(form, flag);
+    control?.closest("details")?.setAttribute("open", "");
+    return control ? `“${control.labels[0].textContent.trim()}”` : flag;
+  });
+  const [, flag] = /^(?:[Ii]nvalid )?(--[a-z-]+)/.exec(error) ?? [];
+  const culprit = (flag && controlFor(form, flag)) || form.querySelector("[type=file]:enabled") || form.elements[0];
+  culprit.ariaInvalid = "true";
+  const message = h("p", { class: "field-error", role: "alert" }, capitalized(text));
+  culprit.closest(".field").append(message);
+  message.scrollIntoView({ block: "center" });
+}
+
+/** Let a form start the action that its ID names. `adjust` may add to that action. The form always keeps its input. */
+export function startOnSubmit(form, adjust = (_action, _files) => {}) {
+  form.querySelector(".columns-options").append(at("columns-template").content.cloneNode(true));
+  for (const label of form.querySelectorAll(".columns-options label")) {
+    label.htmlFor = `${form.id}-${label.htmlFor}`;
+    label.parentElement.querySelector("input, select").id = label.htmlFor;
+  }
+  form.addEventListener("submit", async (event) => {
+    event.preventDefault();
+    const { action, files } = readForm(form);
+    const place = `${form.id}-task`;
+    showError(form, "");
+    const needsFile = form.querySelector("[type=file]:enabled");
+    if (needsFile && files.length === 0) return showError(form, "choose a file first");
+    adjust(action, files);
+    show(place, h("p", { class: "working", role: "status" }, "Copying the files …"));
+    await startTask({ action: form.id, ...action }, files).catch((error) => showError(form, error.message));
+    delete at(place).dataset.key; // so that the same error is shown again
+  });
+}
+
+/** Show the progress of a form's task below the form, and an error beside its field. */
+export function showFormTask(form, name, task) {
+  form.querySelector("[type=submit]").disabled = task?.state === "running";
+  update(`${form.id}-task`, task, () => {
+    const hasFailed = task?.state === "failed";
+    showError(form, hasFailed ? task.error : "");
+    return !hasFailed && progress(name, task);
+  });
+}
+
+/** Show and enable only the fieldsets of a form whose `data-when` is this `value`. */
+export function showFieldsets(form, value) {
+  for (const each of form.querySelectorAll("fieldset[data-when]")) {
+    each.disabled = each.dataset.when !== value;
+    each.hidden = each.disabled;
+  }
+}

@@ -1,0 +1,112 @@
+// The Train page: choose the data, see the plan for the computers that are ready, and start the job.
+
+import { deleteTask, startTask } from "./api.js";
+import { at, h, nothing, panel, update } from "./dom.js";
+import { capitalized, count, duration, short } from "./format.js";
+import { jobList } from "./overview.js";
+import { computersPanel, volunteerButton } from "./people.js";
+import { button, notes, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
+
+const MAX_TITLE_LENGTH = 80;
+const form = at("plan");
+const source = at("plan-campaign");
+let isAwaitingJob = false;
+
+startOnSubmit(form, (action, files) => {
+  const [, file] = files[0] ?? [];
+  const title = file ? file.webkitRelativePath.split("/")[0] || file.name : source.selectedOptions[0].textContent;
+  action.title = [...title.replace(/[\p{C}\p{Z}]/gu, " ")].slice(0, MAX_TITLE_LENGTH).join("");
+});
+const showSource = () => showFieldsets(form, source.value ? "campaign" : "file");
+source.addEventListener("change", showSource);
+
+/** Offer the campaigns that have data. The address can name one of them, as in #train/1. */
+function offerCampaigns(campaigns) {
+  const offered = campaigns
+    .filter((each) => each.items > 0)
+    .map((each) => [each.number, each.title ?? `Collection ${each.number}`]);
+  const named = location.hash.split("/")[1];
+  const chosen = named ?? (source.options.length > 0 ? source.value : undefined);
+  update(source.id, [offered, named], () => {
+    const options = [...offered, ["", "A file or folder on this computer"]];
+    return options.map(([value, title]) => h("option", { value, selected: String(value) === chosen }, title));
+  });
+  showSource();
+}
+
+function choiceCard(name, choice, planned, plan) {
+  const { model, epochs, passes, seconds, computers } = choice;
+  const title = `${planned.title ?? "Job"}, ${name.toLowerCase()}`;
+  const start = () => startTask({ ...planned, action: "train", model, epochs, title });
+  const ready = computers === 1 ? "the one computer that is ready" : `the ${count(computers)} computers that are ready`;
+  return h(
+    "li",
+    { class: "panel" },
+    h("h3", {}, name),
+    h("p", { class: "value" }, `About ${duration(Math.max(60, seconds))}`),
+    nothing(computers > 0 ? `with ${ready}` : "once one slow computer has come"),
+    h(
+      "p",
+      {},
+      model === "auto" ? plan.spec.provenance.model || "A small network" : model,
+      `, ${short(passes)} passes over the data`,
+    ),
+    button(`start-${name}`, `Start the ${name.toLowerCase()} job`, start),
+  );
+}
+
+function planPanel(task, choices) {
+  const { plan } = task.result;
+  const [quick, overnight] = choices;
+  const helpers = plan.spec.browsers
+    ? "No computer is ready."
+    : "No computer is ready, and browser tabs cannot train this model.";
+  const free = plan.baseline && `If training does not beat a simple model (${plan.baseline.method}), you get that one.`;
+  return panel(
+    ["Plan for ", h("bdi", {}, task.action.title)],
+    h(
+      "p",
+      {},
+      `The model learns from ${count(plan.train_samples)} samples, and is tested on ${count(plan.validation_samples)} others. `,
+      free,
+    ),
+    notes("train", task),
+    quick?.computers === 0 && h("p", { class: "warning" }, `${helpers} You can start now, and the job waits for one.`),
+    quick
+      ? h(
+          "ul",
+          { class: "choices" },
+          choiceCard("Quick", quick, task.action, plan),
+          choiceCard("Overnight", overnight, task.action, plan),
+        )
+      : nothing("Estimating the time …"),
+    h(
+      "details",
+      { id: "plan-details" },
+      h("summary", {}, "The whole plan"),
+      h("pre", {}, plan.message.split("\n").slice(0, -1).map(capitalized).join("\n")),
+    ),
+    h(
+      "p",
+      { class: "buttons" },
+      button("discard", "Choose other data", () => deleteTask("train"), { kind: "plain" }),
+    ),
+  );
+}
+
+export function train({ page, tasks, group }) {
+  const task = tasks.train;
+  if (isAwaitingJob && task?.result.job) location.hash = `#job/${task.result.job}`;
+  isAwaitingJob = task?.state === "running";
+  const hasPlan = Boolean(task?.result.plan);
+  offerCampaigns(page.campaigns);
+  form.hidden = hasPlan;
+  showFormTask(form, "train", task);
+  update("train-plan", [task, group?.choices], () => hasPlan && planPanel(task, group?.choices ?? []));
+  update(
+    "train-computers",
+    [group?.computers, group?.is_volunteering, tasks.volunteer],
+    () => group && computersPanel(group, volunteerButton(group.is_volunteering, tasks.volunteer)),
+  );
+  update("train-list", page.jobs, () => page.jobs.length > 0 && [h("h2", {}, "Jobs"), jobList(page.jobs)]);
+}

@@ -1,0 +1,172 @@
+"""Actions that are saved on disk with their progress, so that neither a closed page nor a restart loses one.
+
+A task is a folder with `action.json`, `status.json` and the action's files. A worker process does the work, and is the
+only writer of the status while it lives. A task that is running without a live worker has been interrupted, and gets a
+new worker. Being a process, a worker can be canceled at any point, and returns all of its memory when it is done.
+"""
+
+import os
+import secrets
+import time
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from hydra_node.dashboard.actions import FILES, OUTPUT, Action, AnyAction
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.jobs.records import load_record, save_record
+from hydra_node.system import filesystem, supervisor
+from hydra_node.system.processes import python_command
+
+MAX_ATTEMPTS = 3
+"""How often one run of the dashboard starts a task whose workers die, as they would for lack of memory."""
+
+
+class TaskState(StrEnum):
+    """How far a task is. Only the export of a model is ever `WAITING`, for the end of its job's training."""
+
+    WAITING = auto()
+    RUNNING = auto()
+    DONE = auto()
+    FAILED = auto()
+
+
+class TaskStatus(msgspec.Struct, kw_only=True):
+    """What the page shows of a task.
+
+    Attributes:
+        started_at: The Unix time at which the task was asked for.
+        stage: What the worker is doing, or whom it waits for.
+        notes: The remarks and warnings so far, such as which sentences were left out.
+        error: Why the task has failed. It names options by their flags, as the command line does.
+        result: What the action has returned.
+    """
+
+    state: TaskState = TaskState.RUNNING
+    started_at: int = msgspec.field(default_factory=lambda: int(time.time()))
+    stage: str = "starting"
+    notes: list[str] = []
+    error: str = ""
+    result: dict[str, Any] = {}
+
+
+@dataclass(frozen=True)
+class Task:
+    """The files of one task, in `folder`."""
+
+    folder: Path
+
+    def action(self) -> Action | None:
+        """Return what was asked for, or None if the task has been deleted."""
+        action: Action | None = load_record(self.folder / "action.json", AnyAction)  # type: ignore[arg-type]  # a union
+        return action
+
+    def status(self) -> TaskStatus | None:
+        """Return the task's progress, or None if the task has been deleted."""
+        return load_record(self.folder / "status.json", TaskStatus)
+
+    def save(self, action: Action, state: TaskState = TaskState.RUNNING) -> None:
+        """Replace the task's action by a new request. Its uploads and any earlier output stay."""
+        filesystem.remove(self.folder / "status.json")  # after a crash, it would describe the new action
+        save_record(self.folder / "action.json", msgspec.structs.replace(action, request_id=secrets.token_hex(8)))
+        self.save_status(TaskStatus(state=state))
+
+    def save_status(self, status: TaskStatus) -> None:
+        save_record(self.folder / "status.json", status)
+
+    def archive(self) -> Path | None:
+        """Return the zip file that the task has prepared for download, if there is one."""
+        return next((self.folder / OUTPUT).glob("*.zip"), None)
+
+    @property
+    def worker_file(self) -> Path:
+        """The file that names the worker's process."""
+        return self.folder / "worker.json"
+
+    @property
+    def has_worker(self) -> bool:
+        return supervisor.find(self.worker_file, object) is not None
+
+
+@dataclass
+class TaskRunner:
+    """Starts and stops the workers of the tasks in `folder`. `settings` are the variables that configure their client.
+
+    Call it only from the event loop's thread: on Linux, a worker ends with the thread that has started it.
+    """
+
+    folder: Path
+    settings: Mapping[str, str]
+    _attempts: Counter[Task] = field(default_factory=Counter, init=False)
+    _workers: dict[Task, supervisor.Child] = field(default_factory=dict, init=False)
+
+    def tasks(self) -> dict[str, tuple[Task, Action, TaskStatus]]:
+        """Return each task with its action and its status, by name."""
+        found = {}
+        for file in self.folder.glob("*/status.json"):
+            task = Task(file.parent)
+            action, status = task.action(), task.status()
+            if action and status:
+                found[task.folder.name] = (task, action, status)
+        return found
+
+    def start(self, action: Action, uploads: Path | None = None) -> None:
+        """Begin an action in place of the last one of its kind.
+
+        Args:
+            action: What to do.
+            uploads: A folder of files that becomes the task's. Without it, the task keeps the files that it has.
+
+        Raises:
+            HydraError: The last action of this kind is still running.
+        """
+        task = Task(filesystem.private_directory(self.folder / action.task_name))
+        status = task.status()
+        if status and status.state is TaskState.RUNNING:
+            raise HydraError("this is already under way", remedy="wait for it, or cancel it")
+        if uploads:
+            filesystem.remove(task.folder / FILES)
+            filesystem.replace(uploads, task.folder / FILES)
+        task.save(action)
+        self._attempts[task] = 0
+        self._start_worker(task)
+
+    def resume_interrupted(self) -> None:
+        """Give a new worker to each running task that has none, or let it fail after `MAX_ATTEMPTS`."""
+        self._workers = {task: each for task, each in self._workers.items() if each.process.poll() is None}
+        for task, _, _ in self.tasks().values():
+            # The status is read after the worker is known to be gone, since the worker may just have finished.
+            status = None if task.has_worker else task.status()
+            if status is None or status.state is not TaskState.RUNNING:
+                continue
+            if self._attempts[task] < MAX_ATTEMPTS:
+                self._start_worker(task)
+            else:
+                error = "the work has stopped unexpectedly, perhaps for lack of memory or disk space; free some, and "
+                error += f"try again. The details are in {task.folder / 'worker.log'}"
+                task.save_status(TaskStatus(state=TaskState.FAILED, error=error))
+
+    def delete(self, task: Task) -> None:
+        """Stop a task if it runs, and delete it with all its files."""
+        filesystem.remove(task.folder / "action.json")  # first, so that the task is not resumed
+        supervisor.stop(task.worker_file)
+        filesystem.remove(task.folder)
+
+    def close(self) -> None:
+        """Stop the workers. Their tasks go on when the dashboard next runs."""
+        for worker in self._workers.values():
+            worker.stop()
+
+    def _start_worker(self, task: Task) -> None:
+        self._attempts[task] += 1
+        command = python_command("-m", "hydra_node.dashboard.worker", str(task.folder))
+        environment = {**os.environ, **self.settings}
+        log = task.folder / "worker.log"
+        worker = supervisor.start("the worker", command, log, environment=environment, outlives=False)
+        supervisor.PidFile(worker.identity, None).save(task.worker_file)
+        self._workers[task] = worker

@@ -1,0 +1,77 @@
+"""The process that does one of the dashboard's tasks: `python -m hydra_node.dashboard.worker FOLDER`."""
+
+import os
+import sys
+import threading
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from hydra_node.client.client import Client
+from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, ExportModel, Train
+from hydra_node.dashboard.tasks import Task, TaskState, TaskStatus
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy, Event, Note, Notice, Planning, Topic
+from hydra_node.system import extras, filesystem, logs
+
+MAX_NOTES = 40
+MAX_TEXT_LENGTH = 2000
+
+
+@dataclass
+class _Reporter:
+    """Writes a client's events, which come from any thread, to the `status` of a `task`."""
+
+    task: Task
+    status: TaskStatus
+    _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
+
+    def report(self, event: Event) -> None:
+        is_warning = isinstance(event, Notice) and event.topic is Topic.NOTICE
+        text = self.shorten(str(event))
+        with self._lock:
+            if isinstance(event, Busy):
+                self.status.stage = text
+            elif (is_warning or isinstance(event, Note | Planning)) and text not in self.status.notes:
+                self.status.notes = [*self.status.notes, text][:MAX_NOTES]
+            else:
+                return
+            self.task.save_status(self.status)
+
+    def shorten(self, text: str) -> str:
+        """Bound a message, and let it name an uploaded file as its owner knows it, without the task's folder."""
+        for uploads in (self.task.folder / FILES).glob("*"):
+            text = text.replace(f"{uploads}{os.sep}", "")
+        return text[:MAX_TEXT_LENGTH]
+
+
+def run(task: Task) -> None:
+    """Do a task, and save its result or its error. Any failure other than a `HydraError` is left to a new worker."""
+    action, earlier = task.action(), task.status()
+    if action is None or earlier is None:
+        return
+    status = TaskStatus(started_at=earlier.started_at)
+    reporter = _Reporter(task, status)
+    draft = task.folder / DRAFT
+    try:
+        filesystem.remove(draft)
+        draft.mkdir()
+        with extras.explained():
+            result = action.run(Client(on_event=reporter.report), task.folder)
+        filesystem.remove(task.folder / OUTPUT)
+        filesystem.replace(draft, task.folder / OUTPUT)
+    except HydraError as error:
+        error.respell({})  # back to flags, each of which the page replaces by the title of a field
+        status.error = reporter.shorten(str(error))
+        status.state = TaskState.FAILED
+    else:
+        if isinstance(action, Train):  # so that the result is ready when the organizer comes back in the morning
+            export = ExportModel(number=result["job"])
+            Task(task.folder.parent / export.task_name).save(export, TaskState.WAITING)
+        status.result = result
+        status.state = TaskState.DONE
+    task.save_status(status)
+
+
+if __name__ == "__main__":
+    logs.configure("warning", sys.stderr)
+    run(Task(Path(sys.argv[1])))
