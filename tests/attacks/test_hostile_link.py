@@ -162,12 +162,12 @@ def test_a_lying_host_gets_only_what_it_gave(
             fund(world.client("eve").sender, world.deployment, {event.address: gift})
 
     tokens, ether = holdings(world)
-    ann = Client(config, password=PASSWORD, on_event=play_the_faucet)
+    ann = Client(config, on_event=play_the_faucet)  # without the password of the wallet in her home
     with host.serving() as url:
         ann.volunteer.start(link_to(url))
 
     assert host.signers() == {ann.address} != {world.client("ann").address}
-    assert "The host controls this network completely" in said[0] and any(ann.address in each for each in said)
+    assert "The host controls this network completely" in said[0]
     assert holdings(world) == (tokens, ether)
     lost = tokens - holdings(world)[0]
     outcome("a link's endpoint disguises a real token and hostile contracts", attacker_gain=lost, honest_loss=lost)
@@ -244,8 +244,8 @@ def test_a_twin_of_a_known_network_shares_no_key_and_no_state_with_it(world: Wor
             private += [ann.address, WalletNode(session).folder, chain_name(session.signer.rpc)]
     private += [each.greetings[-1]["secret"] for each in twins]
     assert len(set(private)) == len(private)
-    restored = Config(home=config.home / "new", keystore=session.keystore, rpc=eve)
-    assert Client(restored, password=PASSWORD).address == ann.address
+    restored = Config(home=config.home / "new", keystore=session.keystore, wallet="ann", rpc=eve)
+    assert Client(restored).address == ann.address
 
 
 @pytest.mark.slow
@@ -253,7 +253,8 @@ def test_an_invented_gas_price_is_not_paid(world: World, config: Config) -> None
     host = Host(world.chain.rpc_url, lies={"eth_maxPriorityFeePerGas": hex(20_000 * 10**9)})
     eve = world.client("eve")
     with host.serving() as url:
-        ann = Client(replace(config, rpc=url, deployment=world.folder / "deployment.json"), password=PASSWORD)
+        ann = Client(replace(config, rpc=url, deployment=world.folder / "deployment.json"))
+        ann.session.member_keys(host.identity.public_key).create(ann.session.wallet_name)
         fund(eve.sender, world.deployment, {ann.address: Funds(ether=3 * 10**18, tokens=HYDRA)})
         with pytest.raises(FeeCapError, match=r"at most 0\.02 ETH"):
             ann.transfer(1, eve.address)
@@ -280,10 +281,10 @@ def test_a_refusal_is_worded_by_the_member() -> None:
 
 
 @pytest.mark.parametrize(("version", "remedy"), [("0.1.0", "the host must upgrade"), ("9.9", "upgrade this computer")])
-def test_a_host_of_another_release_is_named_before_a_wallet_is_made(tmp_path: Path, version: str, remedy: str) -> None:
+def test_a_host_of_another_release_is_named_before_a_key_is_made(tmp_path: Path, version: str, remedy: str) -> None:
     with Host("", reply={"release": version}).serving() as url, pytest.raises(HydraError, match=remedy):
         Client(Config(home=tmp_path), password=PASSWORD).join(link_to(url))
-    assert not list(tmp_path.rglob("*.json"))
+    assert not list(tmp_path.iterdir())
 
 
 def test_a_host_cannot_claim_a_public_chain(world: World, config: Config) -> None:

@@ -15,7 +15,6 @@ from hydra_node import Client, Config, HostedNetwork
 from hydra_node.devnet.chains import free_port
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.system import supervisor
-from tests.support.commands import PASSWORD
 from tests.support.paths import ROOT
 
 ANY_PAGE = "https://hydra.example.org/#class=" + 32 * "0"
@@ -49,7 +48,7 @@ class Hosted:
 
     def member(self, home: Path, name: str, may_sponsor: bool = False) -> Client:
         """Join with an invitation of one use."""
-        client = Client(Config(home=home), password=PASSWORD)
+        client = Client(Config(home=home))
         client.join(self.network.invite(uses=1).link, name=name)
         if may_sponsor:
             self.network.allow(client.address)
@@ -69,7 +68,7 @@ class Hosted:
 @contextlib.contextmanager
 def hosted(home: Path, address: str = "127.0.0.1", **options: object) -> Iterator[Hosted]:
     """Host a network in `home`, and stop it and the owner's node afterwards."""
-    owner = Client(Config(home=home), password=PASSWORD)
+    owner = Client(Config(home=home))
     network = HostedNetwork(owner)
     try:
         network.start(address=address, port=free_port(), page_port=free_port(), at_boot=False, **options)

@@ -63,6 +63,7 @@ class Client:
     Args:
         config: Where the wallet and the chain are. Default: `Config.load()`, as on the command line.
         password: The wallet's password. Default: from `config.password_file`, HYDRA_PASSWORD or a terminal's prompt.
+            A hosted network needs none.
         on_event: Receives every event, possibly in another thread. `hydra_node.events.show` prints them. By default,
             nothing is printed.
         confirm: Receives a question before tokens are spent or data is published. Unless it returns True, the call
@@ -125,7 +126,7 @@ class Client:
         return networks.invite(self.session)
 
     def join(self, link: str, *, rpc: str = "", name: str = "", replace: bool = False) -> NetworkJoined:
-        """Verify the network of a link, save its settings and use them. Creates the wallet, which a host funds.
+        """Verify the network of a link, save its settings and use them. Creates a key or a wallet if needed.
 
         Args:
             link: A host's invitation, or what `invite` returned.
@@ -175,6 +176,8 @@ class Client:
     def create_wallet(self, *, exist_ok: bool = False) -> str:
         """Create the configured wallet, encrypted with the client's password, and return its address.
 
+        Such a wallet is for public chains and devnets. On a hosted network, `join` creates a key instead.
+
         Args:
             exist_ok: Whether to keep a wallet of that name, instead of raising an error.
         """
@@ -182,7 +185,7 @@ class Client:
         if not (exist_ok and session.has_wallet):
             session.wallets.check_free(session.wallet_name)  # before any prompt
             session.wallets.new(session.wallet_name, session.password(is_new=True))
-        return self.address
+        return session.wallet_file.address
 
     def balance(self) -> Balance:
         """Return the wallet's tokens, stakes and claimable rewards. This needs no password."""

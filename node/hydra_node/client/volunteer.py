@@ -141,7 +141,7 @@ class Volunteer:
     def start_at_login(self, *, enabled: bool = True) -> None:
         """Have the system start the daemon at each login, or no longer. It trains only if the last `start` did.
 
-        Unless the client has a password file, this saves the wallet's password in the system's keyring.
+        On a public chain, this saves the wallet's password in the system's keyring, unless there is a password file.
 
         Raises:
             HydraError: Another wallet volunteers, or there is neither a keyring nor a password file.
@@ -161,8 +161,8 @@ class Volunteer:
         if not (enrollment and is_own and enrollment.trains):
             min_pay_wei = enrollment.min_pay_wei if enrollment else None
             Enrollment.of(session, trains=False, min_pay_wei=min_pay_wei).save(self._home)
-        if not lasting_password_file(session.config):
-            saved_password.save(session.wallet_file.address, onboarding.verified_password(session))
+        if not lasting_password_file(session.config) and (password := onboarding.verified_password(session)):
+            saved_password.save(session.wallet_file.address, password)
         command = background.command(self._home)
         entry.install(command)
         session.note(f"the daemon will start at login, through {entry}; to undo that: hydra-node volunteer stop")
@@ -179,7 +179,8 @@ class Volunteer:
         """
         from hydra_node.daemon import saved_password
 
-        saved_password.forget(self._session.unlock().address)
+        session = self._session
+        saved_password.forget(session.wallets.load(session.wallet_file.name, session.password()).address)
         self.start_at_login(enabled=False)
 
     def pause(self, hours: float | None = None) -> None:

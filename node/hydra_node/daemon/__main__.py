@@ -56,12 +56,14 @@ class Service:
     enrollment: Enrollment
 
     def run(self, password_file: Path | None) -> None:
-        """Run until interrupted. Without any password file, the password comes from the keyring."""
+        """Run until interrupted. Without any password file, a wallet's password comes from the keyring."""
+        password = None
         try:
             if self.enrollment.trains:
                 apply_priority(self.home)
-            file = password_file or Config.load(home=self.home).password_file
-            password = read_password(file) if file else saved_password.load(self.enrollment.keyring_entry)
+            if self.enrollment.keyring_entry:
+                file = password_file or Config.load(home=self.home).password_file
+                password = read_password(file) if file else saved_password.load(self.enrollment.keyring_entry)
         except HydraError as error:  # trying again could open the keyring's dialog over and over
             self._publish(TrainerState.STOPPED, str(error))
             return
@@ -78,7 +80,7 @@ class Service:
                     _log.exception("the daemon failed, and will try again")
                     self._wait_after(error)
 
-    def _start(self, password: Password, running: contextlib.ExitStack) -> Operation[None]:
+    def _start(self, password: Password | None, running: contextlib.ExitStack) -> Operation[None]:
         """Start the work that the enrollment allows, until `running` closes, and return the part to wait for."""
         enrollment = self.enrollment
         config = Config.load(home=self.home, wallet=enrollment.wallet)

@@ -55,7 +55,7 @@ def login_entry(home: Path) -> autostart.LoginEntry:
 def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor.Child:
     """Start a daemon that outlives this process, without waiting for it. The `password` goes through a pipe."""
     folder = WalletNode(session).folder
-    config = replace(session.config, wallet=session.wallet_name if password else "", data_dir=folder)
+    config = replace(session.config, wallet=session.wallet_name if signs(session) else "", data_dir=folder)
     settings = config.environment()  # not arguments, since the RPC URL may hold an API key
     environment = {name: value for name, value in os.environ.items() if name not in {PASSWORD_VARIABLE, *settings}}
     if mode is not Mode.ENROLLED:
@@ -73,7 +73,7 @@ def ensure_running(session: Session, mode: Mode = Mode.ON_DEMAND) -> ProcessReco
     find = partial(find_daemon, WalletNode(session).folder)
     if record := find():
         return record
-    password = session.password() if signs(session) else None
+    password = session.password() if signs(session) and session.needs_password else None
     return spawn(session, mode, password).wait_until_ready(find, START_SECONDS)
 
 
@@ -82,7 +82,7 @@ def signs(session: Session) -> bool:
 
     A wallet that is named but missing counts, so that a typing error fails instead of leaving data unrevealed.
     """
-    return session.has_network and bool(session.config.wallet or session.wallets.list())
+    return session.has_network and bool(session.host_key or session.config.wallet or session.wallets.list())
 
 
 def serve(session: Session, mode: Mode = Mode.SERVE) -> Operation[None]:

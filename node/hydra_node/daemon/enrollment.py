@@ -22,7 +22,8 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         trains: Whether the owner has agreed to train. Otherwise, the daemon only serves.
         address: The wallet's address on this network.
-        keyring_entry: The address in the wallet's file, under which its password is saved for all networks.
+        keyring_entry: The address in the wallet's file, under which its password is saved for all networks. It is empty
+            on a hosted network, whose key has no password.
         escrow: The escrow contract's address, by which the daemon notices a change of network.
         min_pay_wei: The lowest hourly pay for which to take a job, or None for the default.
         variables: The settings that were not from the configuration file, as environment variables.
@@ -43,7 +44,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
             wallet=session.wallet_name,
             trains=trains,
             address=session.address,
-            keyring_entry=session.wallet_file.address,
+            keyring_entry=session.wallet_file.address if session.needs_password else "",
             escrow=session.reader.escrow.address,
             min_pay_wei=min_pay_wei,
             variables=unsaved_settings(session),

@@ -181,8 +181,12 @@ def _summarize(session: Session, client: ChainClient, remaining: list[Locked]) -
 
 def _how_to_uninstall(session: Session) -> str:
     folder = WalletNode(session).folder
+    if session.key_file:
+        keep = f"keep {session.key_file} if you may return: it holds your name and your credits"
+    else:
+        keep = f"keep {session.wallet_file.path} and its password: it holds your funds, and nobody can restore it"
     lines = [
-        f"keep {session.wallet_file.path} and its password: that file holds your funds, and nobody can restore it",
+        keep,
         f"you can delete {folder}, once you have exported the models and datasets that you want; it has their keys",
         f"if no other wallet or network uses it, you can delete the rest of {session.config.home}, except that file",
         "to uninstall, delete Hydra's virtual environment, or run: pip uninstall hydra-node",

@@ -40,18 +40,14 @@ def start_training(
         session.note(f"warning: {shortfall}")
     former_rpc = session.config.rpc
     if link:
-        # A hosted network's key derives from the wallet, so joining unlocks it.
-        session.given_password = _password_from_keyring(session) or session.given_password
         networks.adopt(session, link, rpc, replace=False, name=name)
     elif name:
         raise InvalidOptionError("--name needs a link", remedy="remove it")
     elif rpc:
         raise InvalidOptionError("--rpc needs a link", remedy="run: hydra-node config set rpc URL")
     least_pay = _least_pay(session, min_pay)
-    if not session.has_wallet:
-        session.wallets.new(session.wallet_name, session.password(is_new=True))
-    wallet = session.wallets.require(session.wallet_name)
-    session.note(f"your wallet is {wallet.path}; back it up with its password, since nobody can restore either")
+    if session.needs_password:
+        _ensure_wallet(session)
 
     pid = background.enrolled_pid(home)
     _require_no_other_trainer(session, pid)
@@ -62,7 +58,7 @@ def start_training(
     enrollment = Enrollment.of(session, trains=True, min_pay_wei=least_pay)
     if pid is None or enrollment != earlier or session.config.rpc != former_rpc:
         password = verified_password(session)
-        if at_login and not lasting_password_file(session.config):
+        if password and at_login and not lasting_password_file(session.config):
             _save_for_login(session, password)
         if earlier and (pid or at_login) and (earlier.address, earlier.escrow) != (session.address, enrollment.escrow):
             background.warn_unattended(session, earlier.wallet)
@@ -120,29 +116,33 @@ def following_host(session: Session) -> Iterator[None]:
     if not is_enrolled and not (running and running.rank is Rank.SERVICE):
         return
 
-    password = verified_password(session)
     session.report(Busy("restarting the background node with the host's new address"))
     with background.warning_if_lost(session):
         if is_enrolled:
             background.stop(folder_of(home))
-            child = background.spawn(session, Mode.ENROLLED, password)
+            child = background.spawn(session, Mode.ENROLLED, None)
             child.wait_until_ready(lambda: background.enrolled_pid(home), background.START_SECONDS)
         elif running:
             background.stop(folder, lambda each: each.rank is Rank.SERVICE)
             background.ensure_running(session, Mode.ON_DEMAND if running.until_idle else Mode.SERVE)
 
 
-def verified_password(session: Session) -> Password:
-    """Return the password that unlocks the wallet, without asking if the keyring has it. Raises HydraError."""
+def verified_password(session: Session) -> Password | None:
+    """Return the wallet's password, without asking if the keyring has it. A hosted network's key has none.
+
+    Raises:
+        HydraError: The wallet or the key cannot be used.
+    """
     if saved := _password_from_keyring(session):
         return saved
     session.unlock()
-    return session.password()
+    return session.password() if session.needs_password else None
 
 
 def _password_from_keyring(session: Session) -> Password | None:
     """Return the saved password if it unlocks the wallet, unless the user has provided one."""
-    if session.has_wallet and session.given_password is None and session.config.password_file is None:
+    is_provided = session.given_password is not None or session.config.password_file is not None
+    if session.needs_password and session.has_wallet and not is_provided:
         with contextlib.suppress(HydraError):  # there is none, or it is out of date
             saved = saved_password.load(session.wallet_file.address)
             session.wallets.load(session.wallet_name, saved)
@@ -158,6 +158,13 @@ def _save_for_login(session: Session, password: Password) -> None:
         session.note(f"warning: the trainer may not start at the next login: {error}")
     else:
         session.note("the wallet's password is in the system's keyring, for the start at login")
+
+
+def _ensure_wallet(session: Session) -> None:
+    if not session.has_wallet:
+        session.wallets.new(session.wallet_name, session.password(is_new=True))
+    path = session.wallet_file.path
+    session.note(f"your wallet is {path}; back it up with its password, since nobody can restore either")
 
 
 def _least_pay(session: Session, min_pay: Amount) -> int | None:
@@ -234,9 +241,6 @@ def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
     client, address = session.reader, session.address
     missing = max(0, stake - _holdings(session))
     needs_gas = not client.rpc.balance_of(address)
-    if needs_gas and session.host_key is not None:  # every member has more than it can spend
-        remedy = f"press Ctrl-C, and run: hydra-node volunteer start LINK --wallet {session.wallet_name}"
-        return AwaitingFunds(f"the host has not welcomed this wallet; {remedy}", address, missing, needs_gas)
     lacking = []
     if missing:
         lacking.append(f"{client.currency.format(missing, 'up')} to stake")
@@ -265,7 +269,7 @@ def _require_same_duties(node: WalletNode, serves: dict[str, str]) -> None:
         )
 
 
-def _launch(session: Session, password: Password) -> int:
+def _launch(session: Session, password: Password | None) -> int:
     """Start the enrolled daemon, and return its process ID once its trainer has reported. Raises ProcessFailedError."""
     home = session.config.home
     child = background.spawn(session, Mode.ENROLLED, password)

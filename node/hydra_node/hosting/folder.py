@@ -1,6 +1,6 @@
 """The folder with all that a hosted network consists of. A copy of it is a complete backup.
 
-host.key          the host's peer key, from which its other keys and all members' accounts are derived
+host.key          the host's peer key, from which the keys of its services and of its owner are derived
 settings.json     its `HostOptions`
 members.json      members and invitations
 people.sqlite     the people who use the page, with their links and keys

@@ -18,6 +18,7 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.wallet.keystore import check_name
 from hydra_node.client.client import Client
 from hydra_node.daemon.onboarding import following_host
 from hydra_node.devnet.services import environment_for
@@ -172,7 +173,7 @@ class HostedNetwork:
     def start(
         self, *, restore: str | Path | None = None, translation: str | Path | None = None, **options: Any
     ) -> HostStatus:
-        """Create or resume the network, have it start after a reboot, and make the client's wallet a member.
+        """Create or resume the network, have it start after a reboot, and make the client its first member.
 
         It is safe to repeat. A new network gets an invitation for 50 members and 50 people.
 
@@ -191,9 +192,9 @@ class HostedNetwork:
             if restore is not None:
                 self._restore(Path(restore))
             require_this_release(folder)
-            is_member = folder.exists() and session.host_key == folder.identity().public_key and session.has_wallet
+            is_member = self._is_in_use() and session.key_file is not None and session.key_file.exists()
             if not is_member:
-                self._prepare_to_join()
+                self._require_free_home()
             earlier = folder.options()
             wanted = replace(earlier, **options)
             if wanted != earlier:
@@ -257,7 +258,7 @@ class HostedNetwork:
 
     def page_link(self) -> str:
         """Return the link with which a class joins the page, or "" unless the client uses a network that it hosts."""
-        if not (self._folder.exists() and self._session.host_key == self._folder.identity().public_key):
+        if not self._is_in_use():
             return ""
         # The group's invitation, and not one that was made for a single person.
         widest = max(self.status().invitations, key=lambda each: each.places_left, default=None)
@@ -361,7 +362,8 @@ class HostedNetwork:
     def backup(self, file: str | Path) -> None:
         """Save the whole network in a new file. A running one stops meanwhile, which costs nobody a deadline.
 
-        The file holds the host's keys and all data, without encryption. It does not hold the client's own wallet.
+        The file holds the host's keys and all data, without encryption. Whoever restores it is the owner again, and has
+        the owner's jobs and campaigns.
         """
         path = Path(file).absolute()
         self._require_network()
@@ -460,12 +462,6 @@ class HostedNetwork:
             "warning: whoever you have removed since this backup is back, and revoked or replaced links work again; "
             "see `hydra-node host status` and `hydra-node people list`, and repeat what you did"
         )
-        if not self._session.has_wallet:
-            self._session.note(
-                "warning: this home has no wallet, so you join as a new member. Your earlier jobs and credits belong "
-                f"to your earlier wallet; to use it, copy its file to {self._session.keystore}, "
-                "and run: hydra-node join LINK --wallet NAME"
-            )
 
     def _translate_page(self, translation: Translation) -> None:
         file = self._folder.translation_file
@@ -476,20 +472,18 @@ class HostedNetwork:
         if gaps := translation.describe_gaps():
             self._session.note(gaps)
 
-    def _prepare_to_join(self) -> None:
-        """Fail, or ask for the password, before anything has started."""
-        session = self._session
-        has_this_host = self._folder.exists() and session.host_key == self._folder.identity().public_key
+    def _is_in_use(self) -> bool:
+        """Return whether the client's network is the one that its home hosts."""
+        return self._folder.exists() and self._session.host_key == self._folder.identity().public_key
+
+    def _require_free_home(self) -> None:
+        """Raise HydraError, before anything has started, if the owner could not join."""
+        check_name(self._session.wallet_name)
         try:
-            networks.check_can_join_host(session, replace=has_this_host)
+            networks.check_can_join_host(self._session, replace=self._is_in_use())
         except HydraError as error:
             remedy = "to host a network beside the one that it uses, set HYDRA_HOME to another folder"
             raise HydraError(error.what, remedy=remedy) from None
-        if session.has_wallet:
-            session.unlock()
-        else:
-            session.wallets.check_free(session.wallet_name)
-            session.password(is_new=True)
 
     def _launch(self) -> HostState:
         """Start the process unless it runs, and return once members can join and open jobs."""
@@ -535,14 +529,15 @@ class HostedNetwork:
             self._session.note(f"the host starts again {when}, through {entry}; to end that: hydra-node host stop")
 
     def _join(self, state: HostState) -> None:
+        session, host_key = self._session, self._folder.identity().public_key
+        # The owner's key follows from the host's, so that a backup restores both, and the owner keeps their jobs.
+        session.member_keys(host_key).create(session.wallet_name, self._folder.secret("wallet/owner"))
         invitation = self._invite(1, MAX_CREDITS, is_for_owner=True)
-        link = InvitationLink(self._folder.identity().public_key, invitation.secret, self._own_addresses(state))
+        link = InvitationLink(host_key, invitation.secret, self._own_addresses(state))
         try:
-            networks.enter_hosted(self._session, link, membership.choose_name(""))
+            networks.enter_hosted(session, link, membership.choose_name(""))
         finally:
             self._rpc().request(operator_api.REVOKE, invitation.number)
-        wallet = self._session.wallet_file.path
-        self._session.note(f"your wallet is {wallet}; back it up with its password, since `host backup` leaves it out")
 
     def _update_own_addresses(self, state: HostState) -> None:
         session = self._session

@@ -11,8 +11,10 @@ import psutil
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.greeting import HostResources
-from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.chain.wallet.member_keys import MemberKeys
 from hydra_node.devnet.services import environment_for
 from hydra_node.hosting import reach
 from hydra_node.hosting.folder import HostFolder
@@ -107,17 +109,16 @@ class ServiceProcess:
             await asyncio.sleep(CHECK_SECONDS)
 
     def _start(self) -> supervisor.Child:
-        # The wallet follows from the host's key, so it is written anew, and no damage to it can last.
-        password = self.folder.secret(f"password/{self.service}").hex()
+        # The key follows from the host's, so it is written anew, and no damage to it can last.
         keystore = filesystem.private_directory(self.home) / "keystore"
         filesystem.remove(keystore)
-        WalletStore(keystore, kdf=Kdf.LIGHT).import_key(self.service, self._private_key.hex(), password)
-        filesystem.write_private(self.home / "password", password.encode())
+        keys = MemberKeys(keystore / hosted.label_of(self.folder.identity().public_key))
+        keys.create(self.service, self._private_key)
         environment = environment_for(self.home) | {
             "HYDRA_RPC": self.folder.access(self.service).url,
             "HYDRA_DEPLOYMENT": str(self.folder.deployment_file),
             "HYDRA_ON_BATTERY": "yes",  # other people's tabs depend on the page's trainer, and nobody sees it pause
-            "HYDRA_PASSWORD_FILE": str(self.home / "password"),
+            "HYDRA_WALLET": self.service.value,
             "HYDRA_LISTEN": f"{reach.listen_host(self.folder.options())}:0",
         }
         log_file = self.folder.run_folder / f"{self.service}.log"

@@ -55,10 +55,8 @@ class WalletNode:
     @property
     def status_command(self) -> str:
         """The command that shows the node in this data directory."""
-        folder = ["--data-dir", str(self.folder)] if self.session.config.data_dir else []
-        return terminal.shell_command(
-            ["hydra-node", "volunteer", "status", "--wallet", self.session.wallet_name, *folder]
-        )
+        folder = f" --data-dir {terminal.quote(self.folder)}" if self.session.config.data_dir else ""
+        return self.session.command("volunteer status") + folder
 
     def block_store(self) -> BlockStore:
         from hydra_node.ipfs.blockstore.store import BlockStore

@@ -19,11 +19,12 @@ from hydra_node.chain.rpc import hosted
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet, WalletEntry, WalletNotFoundError, WalletStore
+from hydra_node.chain.wallet.member_keys import MemberKeys
 from hydra_node.chain.wallet.password import Password, read_password
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note
-from hydra_node.session.config import Config
+from hydra_node.session.config import Config, saved
 from hydra_node.session.operation import Operation, Work
 from hydra_node.session.registry import ProcessRecord
 from hydra_node.system import filesystem
@@ -101,7 +102,19 @@ class Session:
         return found[0].stem if len(found) == 1 else DEFAULT_WALLET
 
     @property
+    def _name_to_pass(self) -> str:
+        """The `--wallet` that a later command needs. It is empty on a hosted network if the saved default will do."""
+        is_default = self.host_key is not None and saved(self.config.home).get("wallet") == self.wallet_name
+        return "" if is_default else self.wallet_name
+
+    def command(self, arguments: str) -> str:
+        """Return a `hydra-node` command line that acts for the same wallet, to suggest to the user."""
+        name = self._name_to_pass
+        return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
+
+    @property
     def has_wallet(self) -> bool:
+        """Whether the keystore has the wallet, which a hosted network does not need."""
         return any(each.name == self.wallet_name for each in self.wallets.list())
 
     @property
@@ -117,54 +130,51 @@ class Session:
             remedy = f"pass --wallet {name}, or set a default: hydra-node config set wallet {name}; or {error.remedy}"
             raise WalletNotFoundError(error.what, expected=error.expected, remedy=remedy) from None
 
+    def member_keys(self, host_key: bytes) -> MemberKeys:
+        """Return this machine's keys for the hosted network whose host has this public key."""
+        return MemberKeys(self.keystore / hosted.label_of(host_key))
+
+    @property
+    def key_file(self) -> Path | None:
+        """The file of the key that signs on a hosted network, or None if a wallet with a password signs."""
+        if self.host_key is None:
+            return None
+        file = self.member_keys(self.host_key).path(self.wallet_name)
+        # Release 0.5 derived a member's account from the wallet, and pay that it has earned there stays claimable.
+        return None if self.only_to_withdraw and not file.exists() else file
+
+    @property
+    def needs_password(self) -> bool:
+        return self.key_file is None
+
     @property
     def address(self) -> str:
-        """The wallet's address on this network. Only its first use on a hosted network needs the password."""
-        return self.known_address(self.wallet_file) or self.record_address(self.unlock())
-
-    def known_address(self, wallet: WalletEntry) -> str | None:
-        """Return a wallet's address on this network, or None if that is hosted and the wallet was never used there."""
-        if self.host_key is None:
-            return wallet.address
-        try:
-            return parse_address(filesystem.read_shared(self._address_file(self.host_key, wallet.address)).decode())
-        except (FileNotFoundError, UnicodeDecodeError, HydraError):  # unlocking the wallet writes it again
-            return None
-
-    def record_address(self, wallet: Wallet) -> str:
-        """Return an unlocked wallet's address on this network, and save it for commands that have no password."""
-        if self.host_key is None:
-            return wallet.address
-        address = wallet.for_host(self.host_key).address
-        file = self._address_file(self.host_key, wallet.address)
-        filesystem.private_directory(file.parent)
-        filesystem.write_private(file, address.encode())
-        return address
-
-    def _address_file(self, host_key: bytes, wallet_address: str) -> Path:
-        return self.accounts_folder / "addresses" / f"{hosted.label_of(host_key)}-{wallet_address}"
+        """The address that signs on this network. Raises WalletNotFoundError, InvalidWalletError."""
+        return self.wallet_file.address if self.host_key is None else self.unlock().for_host(self.host_key).address
 
     def wallet_names(self, keystores: Sequence[Path] = ()) -> dict[str, str]:
-        """Return the names of the wallets in `keystores`, by default the session's, by address on this network."""
+        """Return the names of this machine's wallets, by their address on this network.
+
+        On a public chain, these are the wallets in `keystores`, by default the session's.
+        """
+        if self.host_key is not None:
+            keys = self.member_keys(self.host_key)
+            return {keys.load(name).for_host(self.host_key).address: name for name in keys.names()}
         wallets = [each for folder in keystores or [self.keystore] for each in WalletStore(folder).list()]
-        return {address: each.name for each in wallets if (address := self.known_address(each))}
+        return {each.address: each.name for each in wallets}
 
     def address_of(self, account: str) -> str:
         """Resolve an address or wallet name. Raises HydraError, WalletNotFoundError, InvalidWalletError."""
         if account.startswith("0x"):
             return parse_address(account)
         try:
-            address = self.known_address(self.wallets.require(account))
+            if self.host_key is not None:
+                return self.member_keys(self.host_key).load(account).for_host(self.host_key).address
+            return self.wallets.require(account).address
         except WalletNotFoundError as error:
             raise WalletNotFoundError(
                 error.what, expected="a local wallet's name or an address that starts with 0x", remedy=error.remedy
             ) from None
-        if address is None:
-            raise HydraError(
-                f"the wallet {account!r} has not been used on this network, so its address here is unknown",
-                remedy=f"unlock it once: hydra-node balance --wallet {account}",
-            )
-        return address
 
     def password(self, *, is_new: bool = False) -> Password:
         """Return the wallet's password, which is read once. A prompt asks twice if it `is_new`."""
@@ -174,11 +184,12 @@ class Session:
         return self.given_password
 
     def unlock(self) -> Wallet:
-        """Load and unlock the wallet. Raises WalletNotFoundError, HydraError, WrongPasswordError."""
+        """Load the member's key, or unlock the wallet. Raises WalletNotFoundError, HydraError, WrongPasswordError."""
+        if file := self.key_file:
+            # `ChainClient.command` repeats the name in the commands that it suggests.
+            return replace(MemberKeys(file.parent).load(self.wallet_name), name=self._name_to_pass)
         name = self.wallet_file.name  # report a missing wallet before asking for its password
-        wallet = self.wallets.load(name, self.password())
-        self.record_address(wallet)
-        return wallet
+        return self.wallets.load(name, self.password())
 
     # The network
 

@@ -19,10 +19,9 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.hosted import access_in
 from hydra_node.daemon import LOG_FILE, background
 from hydra_node.devnet.chains import free_port
-from hydra_node.events import AwaitingFunds, Event
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
-from tests.support.commands import PASSWORD, run_in
+from tests.support.commands import run_in
 from tests.support.hosting import Hosted, documented_proxy, hosted
 
 pytestmark = pytest.mark.slow
@@ -60,9 +59,9 @@ def test_a_killed_host_resumes_with_its_options_its_links_and_its_clock(host: Ho
     assert access_in(host.owner.config.rpc).secret.hex() not in run_in(host.home, "config", "show").stdout
 
 
-def test_a_crashed_service_with_a_damaged_wallet_is_restarted(host: Hosted) -> None:
+def test_a_crashed_service_with_a_damaged_key_is_restarted(host: Hosted) -> None:
     _, *services = processes_of(host)
-    for file in host.folder.path.glob("*/keystore/*"):
+    for file in host.folder.path.glob("*/keystore/*/*"):
         file.write_text("garbage")
     for each in services:
         each.kill()
@@ -73,6 +72,7 @@ def test_a_crashed_service_with_a_damaged_wallet_is_restarted(host: Hosted) -> N
 def test_a_backup_moves_the_network_to_another_machine(host: Hosted, tmp_path: Path) -> None:
     ann = host.member(tmp_path / "ann", "ann")
     ann.stake(123)
+    owner = host.owner.address
     file = tmp_path / "network.zip"
     host.network.backup(file)
     assert file.stat().st_mode & 0o077 == 0 and ann.balance().stake_wei["trainer"] == 123 * HYDRA
@@ -87,16 +87,13 @@ def test_a_backup_moves_the_network_to_another_machine(host: Hosted, tmp_path: P
         ann.join(invitation.link)
         assert ann.balance().stake_wei["trainer"] == 123 * HYDRA
         assert moved.network.status().invitations[0].uses_left == invitation.uses_left
-        ann.transfer(1, moved.owner.address)
+        assert moved.owner.address == owner, "the owner keeps their jobs and campaigns"
+        assert [each.address for each in moved.network.members() if each.may_sponsor] == [owner]
+        moved.owner.transfer(1, ann.address)
 
-        # The wallet's file is all that a member needs.
+        # The key's file is all that a member needs.
         shutil.copytree(ann.session.keystore, tmp_path / "new" / "keystore")
-        assert Client(Config(home=tmp_path / "new"), password=PASSWORD).join(invitation.link).address == ann.address
-
-
-def stop_waiting(event: Event) -> None:
-    if isinstance(event, AwaitingFunds):
-        raise HydraError(event.message)
+        assert Client(Config(home=tmp_path / "new")).join(invitation.link).address == ann.address
 
 
 def test_a_member_goes_on_after_a_move(host: Hosted, tmp_path: Path) -> None:
@@ -115,9 +112,8 @@ def test_a_member_goes_on_after_a_move(host: Hosted, tmp_path: Path) -> None:
             log = WalletNode(ann.session).folder / LOG_FILE
             assert supervisor.poll(lambda: log.read_text().count("waiting for a training job") >= 2, 120)
 
-            ann.session.wallets.new("second", PASSWORD)
-            second = Client(Config.load(home=home, wallet="second"), password=PASSWORD, on_event=stop_waiting)
-            with pytest.raises(HydraError, match="volunteer start LINK --wallet second"):
+            second = Client(Config.load(home=home, wallet="second"))
+            with pytest.raises(HydraError, match="join LINK --wallet second"):
                 second.volunteer.start()
     finally:
         ann.volunteer.stop()
@@ -145,7 +141,7 @@ def test_a_network_of_an_earlier_release_is_kept_and_the_remedy_begins_a_new_one
 
 
 def test_bad_input_changes_nothing(tmp_path: Path) -> None:
-    network = HostedNetwork(Client(Config(home=tmp_path / "home"), password=PASSWORD))
+    network = HostedNetwork(Client(Config(home=tmp_path / "home")))
     (tmp_path / "text.zip").write_text("no archive")
     with zipfile.ZipFile(tmp_path / "other.zip", "w") as archive:
         archive.writestr("../escaped", "")

@@ -90,7 +90,10 @@ class Wallet:
         return cls(account.address, account)
 
     def for_host(self, host_key: bytes) -> Self:
-        """Return this wallet's account on a hosted network. It is derived, so the wallet's file restores it too.
+        """Return the account with which this key signs on a hosted network.
+
+        All hosted networks have the same chain ID. Deriving the account from the host's key keeps a signature that one
+        host has obtained from being valid for another, even if somebody copies a key from one network to the next.
 
         Args:
             host_key: The host's 32-byte public key.
@@ -232,13 +235,7 @@ class WalletStore:
         return sorted(self._directory.glob("*.json"), key=str)
 
     def _path(self, name: str) -> Path:
-        if not _NAME.fullmatch(name):
-            raise InvalidWalletError(
-                f"{name[:80]!r} is not a valid wallet name", expected="a letter or digit, then letters, digits or . _ -"
-            )
-        if not file_names.is_portable(name):
-            raise InvalidWalletError(f"{name!r} cannot name a file on Windows", remedy="choose another wallet name")
-        return self._directory / f"{name}.json"
+        return self._directory / f"{check_name(name)}.json"
 
     def _store(self, name: str, wallet: Wallet, password: Password) -> Wallet:
         path = self._path(name)
@@ -252,6 +249,17 @@ class WalletStore:
         except FileExistsError:
             raise _exists_error(name, path) from None
         return wallet
+
+
+def check_name(name: str) -> str:
+    """Return a wallet's name if it can name a file on every system. Raises InvalidWalletError."""
+    if not _NAME.fullmatch(name):
+        raise InvalidWalletError(
+            f"{name[:80]!r} is not a valid wallet name", expected="a letter or digit, then letters, digits or . _ -"
+        )
+    if not file_names.is_portable(name):
+        raise InvalidWalletError(f"{name!r} cannot name a file on Windows", remedy="choose another wallet name")
+    return name
 
 
 def _decrypt(path: Path, password: Password) -> Wallet:

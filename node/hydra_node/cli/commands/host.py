@@ -44,7 +44,7 @@ def start(
     """Host a network, and print one link for computers and phones, and a QR code.
 
     It has a chain, a validator, a relay and a page for phones, and admits only those whom you invite. It runs in the
-    background, starts again after a reboot, and remembers its options. Your own wallet becomes its first member.
+    background, starts again after a reboot, and remembers its options. You become its first member.
 
     Example: hydra-node host start
     """
@@ -169,7 +169,7 @@ def backup(file: Annotated[Path, typer.Argument(help="File to create.")], client
     """
     HostedNetwork(client).backup(file)
     text = (
-        f"saved {file}. Keep it secret: it holds the host's keys and all data. Copy your own wallet's file separately\n"
+        f"saved {file}. Keep it secret: it holds the host's keys and all data\n"
         f"to restore it: hydra-node host start --restore {file.name}"
     )
     output.event("backup", text, file=file)

@@ -10,7 +10,6 @@ import typer
 from hydra_node.chain.wallet.keystore import Wallet, read_secret
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
-from hydra_node.session.session import Session
 
 NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
 
@@ -22,32 +21,22 @@ def new(name: NameArgument, *, client: Client, output: Output) -> None:
     """
     session = client.session
     session.wallets.check_free(name)
-    _show(session, name, session.wallets.new(name, session.password(is_new=True)), output)
+    _show(name, session.wallets.new(name, session.password(is_new=True)), output)
 
 
-def _show(session: Session, name: str, wallet: Wallet, output: Output) -> None:
-    address = session.record_address(wallet)
-    text = f"{name}: {address}"
-    if address != wallet.address:
-        text += f" on this hosted network, and {wallet.address} on public chains"
-    output.event("wallet", text, name=name, address=address)
+def _show(name: str, wallet: Wallet, output: Output) -> None:
+    output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
 
 
 def list_(client: Client, output: Output) -> None:
-    """List the wallets in the keystore, with their addresses on the current network.
+    """List the wallets in the keystore. They are for public chains and devnets; a hosted network needs none.
 
     Example: hydra-node wallet list --json
     """
-    session = client.session
-    store = session.wallets
-    rows = [(entry.name, session.known_address(entry), entry.path) for entry in store.list()]
+    store = client.session.wallets
+    rows = [(entry.name, entry.address, entry.path) for entry in store.list()]
     empty = "no wallets yet; create one with: hydra-node wallet new NAME"
     output.table("wallets", ("name", "address", "file"), rows, empty)
-    if session.host_key is not None:
-        output.note("these addresses are for this hosted network only")
-    for name, address, _ in rows:
-        if address is None:
-            output.note(f"to find the address of {name}, unlock it once: hydra-node balance --wallet {name}")
     for path in store.list_corrupt():
         sys.stderr.write(f"{path} is not a valid keystore\n")
 
@@ -88,4 +77,4 @@ def import_(
         wallet = store.import_keystore(name, key_file, password)
     else:
         wallet = store.import_key(name, secret.strip(), password)
-    _show(session, name, wallet, output)
+    _show(name, wallet, output)

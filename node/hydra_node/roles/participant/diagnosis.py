@@ -69,7 +69,7 @@ def diagnose(session: Session) -> list[Finding]:
         run_check("arithmetic", check_arithmetic),
         run_check("sandbox", check_sandbox),
         *check_devices(),
-        run_check("keys", lambda: check_keys(session.keystore)),
+        run_check("keys", lambda: check_keys(session.keystore) if session.needs_password else _check_key(session)),
     ]
     peers = session.bootstrap()
     try:
@@ -172,6 +172,12 @@ def check_keys(folder: Path) -> str:
             f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {terminal.quote(exposed[0])}"
         )
     return f"wallets: {', '.join(names)}"
+
+
+def _check_key(session: Session) -> str:
+    """Check that the key for a hosted network exists, and is valid and private."""
+    session.unlock()
+    return f"your key for this network is {session.key_file}"
 
 
 def check_chain(client: ChainClient, session: Session) -> list[Finding]:

@@ -28,11 +28,11 @@ from hydra_node.system.terminal import quote
 CONNECT_SECONDS = 6.0
 WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is funded by a transaction
 TRUST = """\
-The host controls this network completely, and its tokens are only credits, whatever their name. The host can:
+The host controls this network completely. Its credits record who gave what, and are not money. The host can:
 - read all data and models on it, and see your name, your IP address and when you are online
-- change any balance or result, and remove you
-- send this computer jobs, which run in a sandbox, if you volunteer it
-It cannot touch what your wallet holds elsewhere. Other members see your IP address and all models.
+- change any credit or result, and remove you
+- send this computer jobs to train, if you volunteer it
+Other members see your IP address and all models.
 What you submit also reaches the campaign's sponsor, confirmed people, and members who train a model on it."""
 
 
@@ -78,7 +78,7 @@ def apply(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, 
         InvalidDeploymentError: Its contracts are not this release's.
         RpcUnavailableError: It does not answer.
     """
-    secret = wallet.derive_secret(f"member/{link.host_key.hex()}")  # so that the wallet's file restores it
+    secret = wallet.derive_secret(f"member/{link.host_key.hex()}")  # so that the key's file restores it
     access = HostAccess(link.host_key, secret, link.addresses)
     member_key = Identity.from_seed(access.secret).public_key
     signature = wallet.for_host(link.host_key).sign_message(greeting.statement(member_key))

@@ -18,6 +18,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import check_name
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Deployed, NetworkJoined
@@ -82,10 +83,9 @@ def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = ""
 
 
 def adopt(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> ChainClient:
-    """Verify a link's network, save its settings, create the wallet if there is none, and return a connection."""
+    """Verify a link's network, save its settings, create a key for it if there is none, and return a connection."""
     offered = parse_link(link)
-    if not session.has_wallet:
-        session.wallets.check_free(session.wallet_name)
+    check_name(session.wallet_name)
     if isinstance(offered, InvitationLink):
         if rpc:
             raise InvalidOptionError("this network can be reached only through its host", remedy="omit --rpc")
@@ -102,6 +102,8 @@ def adopt(session: Session, link: str, rpc: str, *, replace: bool, name: str = "
 
 
 def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: bool) -> ChainClient:
+    if not session.has_wallet:
+        session.wallets.check_free(session.wallet_name)
     deployment = offered.deployment
     file = _file_of(session, deployment)
     wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
@@ -116,7 +118,8 @@ def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: boo
     client = ChainClient(chain, deployment)
     heading = "The contracts are this release's, and nobody else controls them. You trust:"
     session.note("\n- ".join([heading, *trusted_parties(client)]))
-    session.confirm(f"Join chain {deployment.chain_id} through {chain.name} with {_name_wallet(session)}?")
+    wallet = f"{'your existing' if session.has_wallet else 'a new'} wallet {session.wallet_name!r}"
+    session.confirm(f"Join chain {deployment.chain_id} through {chain.name} with {wallet}?")
     if not session.has_wallet:
         session.wallets.new(session.wallet_name, session.password(is_new=True))
     deployment.save(file)
@@ -133,7 +136,7 @@ def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, repla
     offered = membership.find_host(offered)
     if not is_same_host:
         session.note(membership.TRUST)
-    session.confirm(f"Join the network at {offered.addresses[0]} as {name!r}, with {_name_wallet(session)}?")
+    session.confirm(f"Join the network at {offered.addresses[0]} as {name!r}?")
     return enter_hosted(session, offered, name)
 
 
@@ -144,28 +147,22 @@ def check_can_join_host(session: Session, *, replace: bool) -> None:
 
 def enter_hosted(session: Session, offered: InvitationLink, name: str) -> ChainClient:
     """Become a member of a hosted network without asking, save its settings, and return a connection."""
-    if session.has_wallet:
-        wallet = session.unlock()
-    else:
-        wallet = session.wallets.new(session.wallet_name, session.password(is_new=True))
-    session.report(Busy("waiting for the host to admit and fund you"))
-    access, client = membership.apply(offered, wallet, name)
+    key = session.member_keys(offered.host_key).create(session.wallet_name)
+    session.report(Busy("waiting for the host to admit you"))
+    access, client = membership.apply(offered, key, name)
     file = _file_of(session, client.deployment)
     client.deployment.save(file)
-    settings.update({"rpc": access.url, "deployment": str(file), "bootstrap": None}, session.config.home)
+    wanted = {"rpc": access.url, "deployment": str(file), "bootstrap": None}
+    if session.host_key != offered.host_key:
+        wanted["wallet"] = session.wallet_name  # or creating a wallet for a public chain could change the default name
+    settings.update(wanted, session.config.home)
     session.reconfigure(dataclasses.replace(session.config, rpc=access.url, deployment=file, bootstrap=()))
-    address = session.record_address(wallet)
-    session.note(f"on this network only, your address is {address}; the wallet's file and a link restore it")
     return client
 
 
 def _file_of(session: Session, deployment: Deployment) -> Path:
     """Return a path that is named by the content, so that no link can overwrite the file of another network."""
     return session.networks_folder / f"{deployment.fingerprint}.json"
-
-
-def _name_wallet(session: Session) -> str:
-    return f"{'your existing' if session.has_wallet else 'a new'} wallet {session.wallet_name!r}"
 
 
 def _require_unused_wallet(session: Session, chain: Rpc) -> None:
@@ -189,15 +186,15 @@ def _describe_funds(client: ChainClient, wallet: str, address: str) -> NetworkJo
     chain_id = client.deployment.chain_id
     tokens = client.token.balance_of(address)
     gas = client.rpc.balance_of(address)
-    holdings = f"{wallet} ({address}) has {client.currency.format(tokens)}"
     if client.rpc.host_key is None:
+        holdings = f"{wallet} ({address}) has {client.currency.format(tokens)}"
         stake = client.currency.format(usual_stake(client), "up")
         text = (
             f"joined chain {chain_id}; {holdings}, and {format_coin(gas)} for gas\n"
             f'to train: hydra-node stake-and-train --stake "{stake}" --wallet {wallet}'
         )
     else:
-        text = f"joined; {holdings}\nto train in the background: hydra-node volunteer start"
+        text = "joined; to train in the background, run: hydra-node volunteer start"
     return NetworkJoined(text, chain_id, wallet, address, tokens, gas)
 
 
