@@ -33,9 +33,14 @@ TITLE = "digits of many hands"
 
 
 def run_in(
-    home: Path, *arguments: str, password: str | None = PASSWORD, columns: int = 400, timeout: float = 90
+    home: Path,
+    *arguments: str,
+    password: str | None = PASSWORD,
+    columns: int = 400,
+    timeout: float = 90,
+    typed: str = "",
 ) -> subprocess.CompletedProcess[str]:
-    """Run `hydra-node` with its state in `home` and capture its output."""
+    """Run `hydra-node` with its state in `home` and capture its output. It reads the `typed` answers, and no more."""
     environment = {**os.environ, "HYDRA_HOME": str(home), "COLUMNS": str(columns)}
     environment["OCL_ICD_VENDORS"] = str(home / "no drivers")  # or `doctor` would compile kernels for this machine's
     environment.pop("HYDRA_PASSWORD_FILE", None)
@@ -47,7 +52,7 @@ def run_in(
         capture_output=True,
         text=True,
         timeout=timeout,
-        stdin=subprocess.DEVNULL,
+        input=typed,
         check=False,
     )
 

@@ -77,11 +77,11 @@ class Volunteer:
         stake: Amount = "",
         min_pay: Amount = "",
     ) -> int:
-        """Join a network, create the wallet, wait for funds, stake, and take job after job in the background.
+        """Join a network, and take job after job in the background. It is safe to interrupt and to repeat.
 
-        It is safe to interrupt and to repeat. The event `AwaitingFunds` says what to send where. The trainer never
-        adds to the stake, so no more can be lost than was agreed to here. If `start_at_login` is on, it passes to this
-        wallet, whose password is saved in the same way.
+        On a public chain, this first creates the wallet, waits for funds and asks before it stakes. The event
+        `AwaitingFunds` says what to send where. The trainer never adds to the stake, so no more can be lost than was
+        agreed to here. If `start_at_login` is on, it passes to this wallet, whose password is saved in the same way.
 
         Args:
             link: A host's invitation, or what `Client.invite` returned. Default: the client's network.
@@ -91,7 +91,7 @@ class Volunteer:
             name: What a host calls you. Default: your user name on this computer.
             stake: The total to reach, for all jobs. By default, a wallet with less than the usual stake, which is 100
                 tokens on most networks, stakes what it has, up to ten times that. On a hosted network, it stakes half.
-            min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens.
+            min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens, or 0 if hosted.
 
         Returns:
             The ID of the daemon's process, which outlives this one.
@@ -134,8 +134,9 @@ class Volunteer:
         if spared := [each.pid for each in processes(folder).values() if each.is_protected]:
             session.note(f"the validator or gateway keeps running as process {spared[0]}; stop it where you started it")
             unattended.discard(session.wallet_name)
-        for wallet in sorted(unattended):
-            background.warn_unattended(session, wallet)
+        if session.host_key is None:
+            for wallet in sorted(unattended):
+                background.warn_unattended(session, wallet)
         return bool(stopped)
 
     def start_at_login(self, *, enabled: bool = True) -> None:

@@ -141,6 +141,6 @@ def warning_if_lost(session: Session) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        if earlier:  # even if it still runs, since it may have been asked to stop
+        if earlier and session.host_key is None:  # even if it still runs, since it may have been asked to stop
             warn_unattended(session, session.wallet_name)
         raise

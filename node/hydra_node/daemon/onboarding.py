@@ -60,7 +60,8 @@ def start_training(
         password = verified_password(session)
         if password and at_login and not lasting_password_file(session.config):
             _save_for_login(session, password)
-        if earlier and (pid or at_login) and (earlier.address, earlier.escrow) != (session.address, enrollment.escrow):
+        is_replaced = earlier and (earlier.address, earlier.escrow) != (session.address, enrollment.escrow)
+        if earlier and earlier.keyring_entry and is_replaced and (pid or at_login):  # it was not on a hosted network
             background.warn_unattended(session, earlier.wallet)
         session.report(Busy("starting the trainer"))
         with background.warning_if_lost(session):
@@ -91,7 +92,7 @@ def start_serving(session: Session) -> int:
         if earlier and earlier.wallet == session.wallet_name:
             replace(earlier, trains=False).save(home)  # first, so that not even a login after a crash trains
             if background.stop(folder_of(home)) and earlier.trains:
-                session.note("this computer no longer trains; its stake stays in place")
+                session.note("this computer no longer trains")
         background.stop(node.folder, lambda each: each.rank is Rank.SERVICE)
         record = background.ensure_running(session, Mode.SERVE)
     caveat = "" if record.unlocked else f"; {CANNOT_SIGN}"
@@ -176,7 +177,7 @@ def _least_pay(session: Session, min_pay: Amount) -> int | None:
 
 
 def _stake(session: Session, wanted: Amount) -> int:
-    """Wait for funds, stake what is missing once the user agrees, and return the total stake in wei."""
+    """Wait for funds, stake what is missing, and return the total stake in wei. Only real tokens need consent."""
     client = session.reader
     usual = usual_stake(client)
     needed = usual if wanted == "" else positive_amount(wanted, client.currency)
@@ -196,14 +197,15 @@ def _stake(session: Session, wanted: Amount) -> int:
         return account.active
 
     total = _default_stake(session, usual) if wanted == "" else needed
-    session.confirm(
-        f"Stake {client.currency.format(total - account.active, 'exact')} from {session.address}?"
-        " A machine that computes wrong results loses stake; one that pauses or is switched off does not."
-    )
+    if session.host_key is None:
+        session.confirm(
+            f"Stake {client.currency.format(total - account.active, 'exact')} from {session.address}?"
+            " A machine that computes wrong results loses stake; one that pauses or is switched off does not."
+        )
     signer = session.signer  # this may ask for the password, so it precedes the spinner
     session.report(Busy("waiting for the chain"))
     added = stake_up_to(signer, total - account.allocated)
-    session.report(TokensMoved(f"staked {client.currency.format(added)}", Topic.STAKED, added))
+    session.report(TokensMoved(client.about_money(f"staked {client.currency.format(added)}"), Topic.STAKED, added))
     return total
 
 

@@ -20,6 +20,8 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.keystore import check_name
 from hydra_node.client.client import Client
+from hydra_node.client.volunteer import Volunteer
+from hydra_node.daemon import background, folder_of
 from hydra_node.daemon.onboarding import following_host
 from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -38,6 +40,7 @@ from hydra_node.roles.participant import membership, networks
 from hydra_node.roles.participant.account import Amount, positive_amount
 from hydra_node.roles.participant.join_link import InvitationLink
 from hydra_node.session import config as settings
+from hydra_node.session.registry import Rank
 from hydra_node.system import autostart, extras, supervisor
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
@@ -47,14 +50,16 @@ from hydra_node.system.terminal import shell_command
 DEFAULT_USES = 50
 DEFAULT_PLACES = 50
 MAX_PLACES = 10_000
-DEFAULT_CREDITS = 20_000
-"""Half for a volunteer's stake, and half for five jobs with the default reward."""
-MAX_CREDITS = 1_000_000  # so that the most members cannot empty the treasury
+DEFAULT_CREDITS = 1_000_000
+"""A volunteer stakes half, which is five times the most that a job can ask for. The rest pays for over 200 jobs."""
+MAX_CREDITS = 100_000_000  # so that the most members cannot empty the treasury
+OWNER_CREDITS = 10_000_000_000
+"""Enough for millions of jobs, or for 50,000 campaigns of the largest size."""
 START_SECONDS = 600.0
 _PAUSE_WORDING = "the chain's clock stands still until the validator is back"
 _AFTER_A_MOVE = (
     "Members in its local network find it by themselves. Phones whose link has the old address need a new one, from "
-    "`hydra-node host start` or `hydra-node people link NAME --by-address`"
+    "`hydra-node host start --by-address` or `hydra-node people link NAME --by-address`"
 )
 
 
@@ -213,6 +218,8 @@ class HostedNetwork:
             if is_member:
                 with following_host(session):
                     self._update_own_addresses(state)
+                if Volunteer(session).duties():  # `stop` has ended the node that follows the owner's jobs
+                    background.ensure_running(session)
             else:
                 self._join(state)
             if len(self._book().invitations) == 1:  # the owner's own
@@ -220,12 +227,21 @@ class HostedNetwork:
         return self.status()
 
     def stop(self) -> bool:
-        """Stop the network and its start after a reboot, and return whether it ran. No deadline passes meanwhile."""
+        """Stop the network, its start after a reboot and the owner's background node. Return whether the network ran.
+
+        No deadline passes meanwhile. `start` has the node follow the owner's jobs again, but not train.
+        """
         if not self._folder.exists():
             return False
         with self._locked():
             self._boot_entry().remove()
-            return supervisor.stop(self._folder.record_file)
+            was_running = supervisor.stop(self._folder.record_file)
+            # The node comes second, so that the chain's clock already stands still when it stops serving.
+            if self._is_in_use():
+                if background.stop(folder_of(self._session.config.home)):
+                    self._session.note("this computer no longer volunteers; to resume: hydra-node volunteer start")
+                background.stop(self._session.node_folder, lambda each: each.rank is Rank.SERVICE)
+            return was_running
 
     def status(self) -> HostStatus:
         """Describe the network. Raises HydraError if it is not running, which says why."""
@@ -345,7 +361,7 @@ class HostedNetwork:
         book = self._book()
         found = book.named(member)
         book.remove(member)  # checks it before the question
-        question = f"Remove {found.name} ({found.account}), and revoke invitation {found.invitation}?"
+        question = f"Remove {found.name}, and revoke invitation {found.invitation}?"
         if openings := cancellation.unended_jobs(self._chain().history, found.account):
             names = ", ".join(display_name(each.kind, each.job_id) for each in openings)
             question += f" This ends their {names}. Certified work and submitted data are still paid."
@@ -526,13 +542,13 @@ class HostedNetwork:
         else:
             when = f"at a desktop login (on a server, have the system run at boot: {shell_command(self._command())})"
         if is_new:
-            self._session.note(f"the host starts again {when}, through {entry}; to end that: hydra-node host stop")
+            self._session.note(f"the host starts again {when}; to end that: hydra-node host stop")
 
     def _join(self, state: HostState) -> None:
         session, host_key = self._session, self._folder.identity().public_key
         # The owner's key follows from the host's, so that a backup restores both, and the owner keeps their jobs.
         session.member_keys(host_key).create(session.wallet_name, self._folder.secret("wallet/owner"))
-        invitation = self._invite(1, MAX_CREDITS, is_for_owner=True)
+        invitation = self._invite(1, OWNER_CREDITS, is_for_owner=True)
         link = InvitationLink(host_key, invitation.secret, self._own_addresses(state))
         try:
             networks.enter_hosted(session, link, membership.choose_name(""))

@@ -9,7 +9,7 @@ from typing import Self
 from eth_typing import Address
 from eth_utils.address import to_canonical_address
 
-from hydra_node.chain.amounts import ETHER
+from hydra_node.chain.amounts import ETHER, HYDRA_TOKEN
 from hydra_node.chain.contracts import deploy, releases
 from hydra_node.chain.contracts.plan import Parameters, Profile
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
@@ -28,6 +28,7 @@ GAS_WEI = 10**6 * ETHER.unit
 TREASURY_WEI = 10**6 * GAS_WEI
 PARAMETERS = Parameters(
     Profile.DEVNET,
+    supply=50_000_000_000 * HYDRA_TOKEN.unit,  # near the most that the token allows, so that credits are never scarce
     # No phase is shorter than a home link needs to recover. A phase still ends as soon as the validator has voted.
     min_window=60,
     # This is all the notice that the host's own cancellation gives, so it also decides how soon a removal frees stakes.

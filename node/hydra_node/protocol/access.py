@@ -106,7 +106,7 @@ async def require_reader(host: Host, client: ChainClient, job_id: int) -> None:
         name = f"{'campaign' if opened.kind == Kind.CAMPAIGN else 'job'} {job_id}"
         raise NotEntitledError(
             f"the data of {name} reaches only the host, its sponsor and those who train on it",
-            remedy=f"ask its sponsor, {opened.sponsor}, or the host",
+            remedy="ask its sponsor or the host",
         )
 
 

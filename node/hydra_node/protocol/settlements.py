@@ -57,9 +57,9 @@ class TrainerStatement(msgspec.Struct, frozen=True):
         return {"account": self.account, "samples": self.samples, "offense": self.offense}
 
     def explain(self) -> str:
-        """Say what was paid, and why stake was lost."""
+        """Say what was paid, and why the trainer was banned, which costs its stake."""
         paid = f"{self.samples:,} certified samples paid"
-        return f"{paid}; slashed: it {self.offense}" if self.offense else paid
+        return f"{paid}; banned: it {self.offense}" if self.offense else paid
 
 
 class SettlementDocument(msgspec.Struct, frozen=True):

@@ -176,7 +176,7 @@ class WalletNode:
     def hand_over(self, report: Listener, job: int, submission: int | None = None) -> None:
         """Leave the wallet's duties to the daemon, which is started if necessary. Blocking."""
         record = self.session.daemon.ensure_running(self.session)
-        does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
+        does = "serves your jobs" + (" and claims your rewards" if record.unlocked else ", but cannot claim")
         text = f"a background node {does}; see: {self.status_command}"
         report(Notice(text, Topic.IN_BACKGROUND, job=job, submission=submission, details={"pid": record.pid}))
 

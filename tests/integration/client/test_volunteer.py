@@ -1,4 +1,4 @@
-"""A volunteer's whole path on a hosted network, with the system's real keyring and login entry."""
+"""A volunteer's whole path, with the system's real login entry and, for a wallet's password, its real keyring."""
 
 import contextlib
 import json
@@ -83,6 +83,16 @@ def command(home: Path, *arguments: str, password: str | None = None) -> str:
     return done.stdout
 
 
+def funded_on_devnet(operator: Client, home: Path, wallet: str = "me") -> Client:
+    """Have a home use the operator's devnet, and create a wallet with 1,000 tokens in it."""
+    devnet = operator.session
+    peers = " ".join(devnet.bootstrap())
+    config.update({"rpc": devnet.endpoint(), "deployment": str(devnet.deployment_file), "bootstrap": peers}, home)
+    client = Client(Config.load(home=home, wallet=wallet), password=PASSWORD)
+    operator.devnet.fund(client.create_wallet(), 1000)
+    return client
+
+
 def reaches(client: Client, state: str, detail: str = "") -> Activity:
     def matching() -> Activity | None:
         trainers = client.volunteer.status().trainers
@@ -98,10 +108,9 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
 ) -> None:
     start = ("start", host.network.invite(credits=1000).link, "--yes", "--at-login")
     run_in(home, "config", "set", "cpu_limit", "0.02")  # so that the job outlasts the pause
-    command(home, *start, password=PASSWORD)
+    command(home, *start)
     client = Client(Config.load(home=home))
     process = psutil.Process(reaches(client, "waiting").pid)
-    assert PASSWORD not in str([process.cmdline(), process.environ()])
     command(home, *start)
     assert reaches(client, "waiting").pid == process.pid
 
@@ -128,6 +137,15 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     assert earned["pending_wei"] == 0
     assert " ERROR " not in client.volunteer.status().log.read_text()
 
+
+def test_the_keyring_holds_a_password_until_it_is_forgotten(
+    operator: Client, home: Path, log_in: Callable[[], object], tmp_path: Path
+) -> None:
+    client = funded_on_devnet(operator, home)
+    command(home, "start", "--yes", "--at-login", password=PASSWORD)
+    process = psutil.Process(reaches(client, "waiting").pid)
+    assert PASSWORD not in str([process.cmdline(), process.environ()])
+
     assert run_in(home, "volunteer", "stop", "--forget-password", password="a guess").returncode == 2
     assert not client.volunteer.status().starts_at_login and client.volunteer.status().pid is None
     command(home, "start")  # the keyring still has the password
@@ -136,11 +154,13 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     assert not [file for file in tmp_path.rglob("*") if file.is_file() and PASSWORD.encode() in file.read_bytes()]
 
 
-def test_the_start_at_login_passes_to_another_wallet(host: Hosted, home: Path, log_in: Callable[[], object]) -> None:
-    link = host.network.invite(credits=1000).link
-    command(home, "start", link, "--yes", "--at-login", password=PASSWORD)
-    command(home, "start", link, "--wallet", "other", "--yes", password=PASSWORD)
-    client = Client(Config.load(home=home, wallet="other"))
+def test_the_start_at_login_passes_to_another_wallet(
+    operator: Client, home: Path, log_in: Callable[[], object]
+) -> None:
+    funded_on_devnet(operator, home)
+    command(home, "start", "--yes", "--at-login", password=PASSWORD)
+    client = funded_on_devnet(operator, home, "other")
+    command(home, "start", "--wallet", "other", "--yes", password=PASSWORD)
     psutil.Process(reaches(client, "waiting").pid).kill()
     reaches(client, "stopped", "killed")
     log_in()
@@ -150,18 +170,33 @@ def test_the_start_at_login_passes_to_another_wallet(host: Hosted, home: Path, l
     assert "other has 0 HYDRA" in diagnosis.check_balance(session.reader, "other", session.address)
 
 
-def test_from_python_without_funds_or_a_keyring(host: Hosted, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_starts_at_login_without_a_keyring(host: Hosted, home: Path) -> None:
+    Client(Config(home=home), password=PASSWORD).create_wallet()  # for a public chain, and never unlocked
+    client = Client(Config(home=home))
+    client.volunteer.start(host.network.invite().link)
+    client.volunteer.start_at_login()
+    psutil.Process(reaches(client, "waiting").pid).kill()
+    reaches(client, "stopped", "killed")
+    service = supervisor.start("the volunteer", background.command(home), home / "log")
+    try:
+        reaches(client, "waiting", "for a training job")
+    finally:
+        service.stop()
+
+
+def test_from_python_without_funds_or_a_keyring(operator: Client, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HYDRA_PRIORITY")
     shortages = []
 
     def send_funds(event: events.Event) -> None:
         if isinstance(event, events.AwaitingFunds):
             shortages.append(event.missing_wei // HYDRA)
-            host.network.grant(event.address, 300)
+            operator.devnet.fund(event.address, 300)
 
-    hesitant = Client(Config(home=home), password=PASSWORD, on_event=send_funds, confirm=lambda it: "Stake" not in it)
+    settings = funded_on_devnet(operator, home).config
+    hesitant = Client(settings, password=PASSWORD, on_event=send_funds, confirm=lambda it: "Stake" not in it)
     with pytest.raises(HydraError, match="not confirmed: Stake 1500"):
-        hesitant.volunteer.start(host.network.invite(credits=1000).link, stake=1500)
+        hesitant.volunteer.start(stake=1500)
     assert shortages == [500, 200] and hesitant.balance().stake_wei["trainer"] == 0
 
     client = Client(Config.load(home=home), password=PASSWORD)

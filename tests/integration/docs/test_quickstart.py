@@ -34,7 +34,7 @@ def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
         assert shell.wait(30) == 130
 
         assert 'job 1 "Digit reader": settled' in printed
-        assert printed.count("pay and refund are released at") <= 1 and "audited until" not in printed
+        assert printed.count("the job is settled at") <= 1 and "audited until" not in printed
         assert "Digit reader" in (tmp_path / "digit-reader" / "README.md").read_text()
         shutil.rmtree(home / "titles")  # as on another machine
         assert "Digit reader" in run_in(home, "job", "list").stdout

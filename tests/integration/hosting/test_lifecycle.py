@@ -19,6 +19,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.hosted import access_in
 from hydra_node.daemon import LOG_FILE, background
 from hydra_node.devnet.chains import free_port
+from hydra_node.hosting.network import DEFAULT_CREDITS
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 from tests.support.commands import run_in
@@ -54,7 +55,7 @@ def test_a_killed_host_resumes_with_its_options_its_links_and_its_clock(host: Ho
     started = run_in(host.home, "host", "start", password=None, timeout=400)
     assert link in started.stdout and "█" in started.stdout, started.stderr
     outage = time.monotonic() - stopped_at
-    assert ann.balance().tokens_wei == 20_005 * HYDRA
+    assert ann.balance().tokens_wei == (DEFAULT_CREDITS + 5) * HYDRA
     assert chain_time(rpc) - before < outage - 2
     assert access_in(host.owner.config.rpc).secret.hex() not in run_in(host.home, "config", "show").stdout
 

@@ -104,6 +104,13 @@ class ChainClient:
         name = self.sender.wallet.name if self.sender else ""
         return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
+    def about_money(self, text: str) -> str:
+        """Return the part of a message that is about stakes, bonds, fees or refunds, or "" on a hosted network.
+
+        The same contracts run there, but they move only credits, of which everybody has more than they can use.
+        """
+        return text if self.rpc.host_key is None else ""
+
     def send(self, call: ContractCall, *, key: str | None = None) -> Receipt:
         """Send a call and wait until it is mined. Raises `HydraError` and the errors of `Sender.send`."""
         with explaining_reverts(lambda: self.currency):

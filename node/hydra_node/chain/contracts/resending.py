@@ -79,6 +79,6 @@ def warn_of_restore(history: EventStore) -> None:
     history.refresh()
     if any(time.time() - each.noticed_at < REMINDER_SECONDS for each in history.rollbacks):
         log.warning(
-            "the host has restored an older backup. Your wallet sends its lost stakes, transfers and submissions again "
+            "the host has restored an older backup. This computer sends its lost transfers and submissions again "
             "(see: hydra-node tx list). To open a lost job or campaign again, repeat its command"
         )

@@ -19,7 +19,7 @@ def create(
     wait: Annotated[bool, typer.Option(help="Wait for scoring and build the dataset.")] = True,
     client: Client,
 ) -> None:
-    """Create a data campaign and escrow its reward.
+    """Create a data campaign. On a public chain, this escrows its reward.
 
     Waits for the scores and builds a dataset from the accepted items. Once validators hold the reference set, you may
     go offline. Repeating the command resumes the same campaign.

@@ -1,6 +1,6 @@
 """`hydra-node host`: host a network for a group."""
 
-from dataclasses import asdict, astuple, fields
+from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -9,7 +9,7 @@ import typer
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.output import Output, stop_spinner
 from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.hosting.folder import HostOptions
@@ -25,10 +25,13 @@ from hydra_node.hosting.network import (
 from hydra_node.system.terminal import pluralize, quote
 
 _CERTIFICATE_WARNING = (
-    "A browser warns that the page is not private, because this computer has made its own certificate. Choose "
-    '"Advanced" or "Show details", and go on. The page is then encrypted, and gets the microphone. But a phone cannot '
-    "tell this computer from an impostor in the same network, who would get its link and its recordings."
+    'A phone warns that the page is not private: choose "Advanced" or "Show details", and go on. '
+    "It cannot tell this computer from an impostor in the same network."
 )
+ByAddressOption = Annotated[
+    bool,
+    typer.Option("--by-address", help="Print a code with the IP address, for phones that cannot open the usual one."),
+]
 
 
 def start(
@@ -37,6 +40,7 @@ def start(
     translation: Annotated[
         Path | None, typer.Option(help="JSON file with the page's words in another language.")
     ] = None,
+    by_address: ByAddressOption = False,
     *,
     client: Client,
     output: Output,
@@ -49,17 +53,17 @@ def start(
     Example: hydra-node host start
     """
     found = HostedNetwork(client).start(restore=restore, translation=translation, **options)
-    _show_status(output, found)
+    _show_status(output, found, [])
     usable = [each for each in found.invitations if each.uses_left or each.places_left]
     if usable:
         # The group's link, and not one that was made later for a single person.
-        _show_invitation(output, max(usable, key=lambda each: each.uses_left + each.places_left))
+        _show_invitation(output, max(usable, key=lambda each: each.uses_left + each.places_left), by_address)
     else:
         output.note("no invitation is open; for a new link, run: hydra-node host invite")
 
 
 def stop(client: Client, output: Output) -> None:
-    """Stop the network, and no longer start it after a reboot.
+    """Stop the network and your background node, and no longer start it after a reboot.
 
     Its clock stops too, so no job misses a deadline.
 
@@ -77,17 +81,21 @@ def status(client: Client, output: Output) -> None:
     """
     network = HostedNetwork(client)
     found = network.status()
-    _show_status(output, found)
-    columns = [field.name for field in fields(MemberStatus)]
-    output.table("members", columns, [astuple(each) for each in network.members()], "", HYDRA_TOKEN)
+    reach = [f"hosting at {', '.join(found.addresses)}", f"reachable from: {found.reachable_from}", found.advice]
+    _show_status(output, found, [*reach, f"log: {found.log}"])
+    omitted = () if output.as_json else ("credits_wei", "address")
+    columns = [field.name for field in fields(MemberStatus) if field.name not in omitted]
+    members = [[getattr(each, name) for name in columns] for each in network.members()]
+    output.table("members", columns, members, "", HYDRA_TOKEN)
     rows = [(each.number, each.uses_left, each.places_left) for each in found.invitations]
     output.table("invitations", ("invitation", "computers_left", "people_left"), rows, "no invitation is open")
 
 
 def invite(
     uses: Annotated[int, typer.Option(help="How many computers may join with the link.")] = DEFAULT_USES,
-    credits: Annotated[str, typer.Option(help="Tokens for each of them.")] = str(DEFAULT_CREDITS),  # noqa: A002
+    credits: Annotated[str, typer.Option(help="Credits for each of them.")] = str(DEFAULT_CREDITS),  # noqa: A002
     people: Annotated[int, typer.Option(help="How many people may join the page with it.")] = DEFAULT_PLACES,
+    by_address: ByAddressOption = False,
     *,
     client: Client,
     output: Output,
@@ -96,12 +104,12 @@ def invite(
 
     Example: hydra-node host invite --uses 30
     """
-    _show_invitation(output, HostedNetwork(client).invite(uses, credits, people))
+    _show_invitation(output, HostedNetwork(client).invite(uses, credits, people), by_address)
 
 
 def grant(
     member: Annotated[str, typer.Argument(help="A member's name or address.")],
-    amount: Annotated[str, typer.Argument(help="Amount of tokens.")],
+    amount: Annotated[str, typer.Argument(help="How many credits.")],
     client: Client,
     output: Output,
 ) -> None:
@@ -175,29 +183,23 @@ def backup(file: Annotated[Path, typer.Argument(help="File to create.")], client
     output.event("backup", text, file=file)
 
 
-def _show_status(output: Output, found: HostStatus) -> None:
-    lines = [f"hosting at {', '.join(found.addresses)}", f"reachable from: {found.reachable_from}"]
-    lines += [f"warning: {problem}" for problem in found.problems]
-    if found.advice:
-        lines.append(found.advice)
+def _show_status(output: Output, found: HostStatus, lines: list[str]) -> None:
+    """Print those of the `lines` that are not empty, and then whatever is wrong. JSON has the whole status."""
+    warnings = [f"warning: {problem}" for problem in found.problems]
     details = {name: value for name, value in asdict(found).items() if name != "invitations"}
-    output.event("hosting", "\n".join([*lines, f"log: {found.log}"]), **details)
+    output.event("hosting", "\n".join(filter(None, lines + warnings)), **details)
 
 
-def _show_invitation(output: Output, invitation: InvitationLinks) -> None:
-    text = (
-        f"\nInvitation {invitation.number} admits {pluralize(invitation.uses_left, 'computer')}. "
-        "Send it only to your group, where each runs:\n\n"
-        f"    hydra-node volunteer start {quote(invitation.link)}\n\n"
-        f"Up to {invitation.places_left} people open the same link on a phone, or scan the code, which admits no "
-        f"computer: {invitation.page_link}"
-    )
-    output.event("invitation", text, **asdict(invitation))
-    if output.as_json:
-        return
-    segno.make_qr(invitation.page_link).terminal(compact=True)
-    if invitation.page_link_by_address != invitation.page_link:
-        output.note(f"A phone that does not find that name opens {invitation.page_link_by_address}")
-        segno.make_qr(invitation.page_link_by_address).terminal(compact=True)
+def _show_invitation(output: Output, invitation: InvitationLinks, by_address: bool) -> None:
+    page_link = invitation.page_link_by_address if by_address else invitation.page_link
+    lines = [f"Up to {invitation.places_left} people scan this code, which admits no computer: {page_link}"]
     if invitation.has_own_certificate:
-        output.note(_CERTIFICATE_WARNING)
+        lines.append(_CERTIFICATE_WARNING)
+    if page_link != invitation.page_link_by_address:
+        lines.append("For a phone that does not find the page, run: hydra-node host start --by-address")
+    lines.append(f"\nUp to {pluralize(invitation.uses_left, 'computer')} can train. Send this only to your group:\n")
+    lines.append(f"    hydra-node volunteer start {quote(invitation.link)}")
+    if not output.as_json:
+        stop_spinner()
+        segno.make_qr(page_link).terminal(compact=True)
+    output.event("invitation", "\n".join(lines), **asdict(invitation))

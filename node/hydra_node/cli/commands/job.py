@@ -5,11 +5,11 @@ from typing import Annotated, Any
 
 import typer
 
-from hydra_node.chain.amounts import Currency
 from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import COLUMN_MAPPING, NumberArgument, reject_conflicts
 from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.plain import plain_fields
 from hydra_node.cli.console.scoring import show_coverage
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
@@ -21,6 +21,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.campaign_status import CampaignStatus
 from hydra_node.roles.participant.job_status import JobStatus
 from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
+from hydra_node.session.session import Session
 
 
 def wait(number: NumberArgument, client: Client) -> None:
@@ -46,16 +47,15 @@ def cancel(number: NumberArgument, client: Client) -> None:
 
 
 def show(number: NumberArgument, client: Client, output: Output) -> None:
-    """Show the terms, escrow and progress of a job or campaign.
+    """Show the terms and the progress of a job or campaign.
 
     Example: hydra-node job show 2
     """
     status = _handle(client, number).status()
-    currency = client.session.reader.currency
     if isinstance(status, JobStatus):
-        _print_job(output, status, currency)
+        _print_job(client.session, output, status)
     else:
-        _print_campaign(output, status, currency)
+        _print_campaign(client.session, output, status)
 
 
 def _handle(client: Client, number: int) -> Job | Campaign:
@@ -64,7 +64,7 @@ def _handle(client: Client, number: int) -> Job | Campaign:
     return client.job(number)
 
 
-def _print_job(output: Output, status: JobStatus, currency: Currency) -> None:
+def _print_job(session: Session, output: Output, status: JobStatus) -> None:
     spec = status.spec
     fields: dict[str, Any] = {"title": None, **output.status_fields(status)}
     del fields["spec"], fields["pay"]
@@ -74,9 +74,9 @@ def _print_job(output: Output, status: JobStatus, currency: Currency) -> None:
     if output.as_json:
         output.event("job", **fields, pay=status.pay)
         return
-    output.details("job", fields, currency)
+    output.details("job", plain_fields(session, output, fields), session.reader.currency)
     for each in status.pay:
-        output.note(f"{each['account']}: {each['explanation']}")
+        output.note(f"{plain_fields(session, output, each)['account']}: {each['explanation']}")
 
 
 def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
@@ -89,16 +89,17 @@ def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
     }
 
 
-def _print_campaign(output: Output, status: CampaignStatus, currency: Currency) -> None:
+def _print_campaign(session: Session, output: Output, status: CampaignStatus) -> None:
     """Print a campaign's policy, escrow, deadlines, submissions, and coverage by group."""
     fields = output.status_fields(status)
-    del fields["policy"], fields["coverage"], fields["invitations"]
+    del fields["policy"], fields["coverage"]
     wanted = _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
-    fields = {"number": status.number} | wanted | fields
-    output.details("campaign", fields, currency)
-    if status.invitations:
+    fields = plain_fields(session, output, {"number": status.number} | wanted | fields)
+    invitations = fields.pop("invitations", None)
+    output.details("campaign", fields, session.reader.currency)
+    if invitations:
         columns = ("key", "contributor", "used_items", "max_items")
-        rows = [[getattr(each, name) for name in columns] for each in status.invitations]
+        rows = [[getattr(each, name) for name in columns] for each in invitations]
         output.table("invitations", columns, rows, "")
     if status.policy:
         show_coverage(output, status.coverage)

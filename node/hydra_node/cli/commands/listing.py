@@ -2,6 +2,7 @@
 
 from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.plain import plain_fields
 from hydra_node.client.client import Client
 from hydra_node.roles.participant.listing import summaries
 
@@ -13,6 +14,8 @@ def list_jobs(client: Client, output: Output) -> None:
     """
     found = summaries(client.session, Kind.TRAINING, Kind.CAMPAIGN)
     columns = ("job", "kind", "title", "state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
-    rows = [list(output.status_fields(each).values()) for each in found]
+    jobs = [dict(zip(columns, output.status_fields(each).values(), strict=True)) for each in found]
+    shown = [plain_fields(client.session, output, job) for job in jobs]
+    rows = [list(job.values()) for job in shown]
     empty = "no jobs or campaigns yet; to create a job, see: hydra-node job create --help"
-    output.table("jobs", columns, rows, empty, client.session.reader.currency)
+    output.table("jobs", list(shown[0] if shown else columns), rows, empty, client.session.reader.currency)

@@ -93,7 +93,7 @@ def _show_submissions(output: Output, review: Review, submissions: list[Reviewed
     rows = [
         (
             submission.number,
-            review.name_of(submission.contributor) or submission.contributor,
+            review.label_of(submission.contributor),
             submission.kept,
             submission.flagged,
             submission.withheld,

@@ -22,9 +22,11 @@ def start(
     link: Annotated[str, typer.Argument(help="A network's link, or - to paste it. Default: the current one.")] = "",
     name: NameOption = "",
     stake: Annotated[str, typer.Option(help="Total stake. Default, for HYDRA only: what a few jobs need.")] = "",
-    min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
+    min_pay: Annotated[
+        str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens; hosted: 0.")
+    ] = "",
     at_login: Annotated[
-        bool | None, typer.Option("--at-login/--not-at-login", help="Start at each login. Default: ask on a terminal.")
+        bool | None, typer.Option("--at-login/--not-at-login", help="Start at each login. Default: only if you agree.")
     ] = None,
     no_train: Annotated[bool, typer.Option("--no-train", help="Only run the node: neither stake nor train.")] = False,
     foreground: Annotated[bool, typer.Option("--foreground", help="With --no-train: run in this terminal.")] = False,
@@ -34,9 +36,9 @@ def start(
 ) -> None:
     """Join a network and start earning in the background.
 
-    Creates a wallet, says how to fund it and waits, and asks before it stakes. The trainer then takes job after job,
-    and gives way whenever you need the computer. It is safe to interrupt this command, and to run it again.
-    A link to a public chain needs your own --rpc.
+    The trainer takes job after job, and gives way whenever you need the computer. It is safe to interrupt this command,
+    and to run it again. A link to a public chain needs your own --rpc. There, the command also creates a wallet, says
+    how to fund it and waits, and asks before it stakes.
 
     With --no-train, the node only serves content, relays for peers, reveals the wallet's data, claims its rewards and
     fetches its results. Without a wallet or a network, it is a relay and bootstrap peer.
@@ -61,7 +63,8 @@ def start(
     if at_login is None:
         if no_train or volunteer.status().starts_at_login:
             return
-        at_login = output.offer("Start at each login too, with the wallet's password in the system's keyring?")
+        question = "Start at each login too, with the wallet's password in the system's keyring?"
+        at_login = client.session.needs_password and output.offer(question)
     try:
         volunteer.start_at_login(enabled=at_login)
     except HydraError as error:
@@ -94,7 +97,8 @@ def status(client: Client, output: Output) -> None:
     for trainer in found.trainers:
         is_cut_off = outage and trainer.state is TrainerState.WAITING
         detail = "it goes on by itself when the network is back" if is_cut_off else trainer.detail
-        lines.append(f"{trainer.state}: {detail} (wallet {trainer.wallet})")
+        whose = "" if trainer.wallet == client.session.wallet_name else f" (wallet {trainer.wallet})"
+        lines.append(f"{trainer.state}: {detail}{whose}")
         for at, message in trainer.messages[-SHOWN_MESSAGES:]:
             lines.append(f"  {datetime.fromtimestamp(at):%d %b %H:%M}  {message}")
     if all(each.state is TrainerState.STOPPED for each in found.trainers):
@@ -124,7 +128,7 @@ def pause(
 ) -> None:
     """Pause this computer's trainers, even across restarts.
 
-    They stop computing within seconds and free their memory. A pause costs no stake.
+    They stop computing within seconds and free their memory. A pause costs nothing.
 
     Example: hydra-node volunteer pause --hours 2
     """
@@ -157,7 +161,9 @@ def stop(
     """
     volunteer = client.volunteer
     was_running = volunteer.stop()
-    text = "the daemon is stopped, and will not start at login; to get your pay and stake back: hydra-node leave"
+    text = "the daemon is stopped, and will not start at login"
+    if client.session.host_key is None:
+        text += "; to get your pay and stake back: hydra-node leave"
     output.event("volunteer_stopped", text, was_running=was_running)
     if forget_password:
         volunteer.forget_password()

@@ -371,7 +371,7 @@ def require_offers_left(client: ChainClient, job_id: int) -> None:
     """Raise RegistrationError if this wallet has turned down so many of a job's seats that it is offered no more."""
     if enrollment_of(client, job_id).has_wasted_offers(client.address):
         raise RegistrationError(
-            f"the wallet {client.address} has turned down {MAX_WASTED_OFFERS} seats in job {job_id}",
+            f"this trainer has turned down {MAX_WASTED_OFFERS} places in job {job_id}",
             remedy="join another job",
         )
 
@@ -381,7 +381,7 @@ def join(client: ChainClient, identity: Identity, job_id: int) -> None:
     client.history.refresh()
     entry = client.training.trainer(job_id, client.address)
     if entry.banned:
-        raise RegistrationError(f"the wallet {client.address} is banned from job {job_id}", remedy="join another job")
+        raise RegistrationError(f"this trainer is banned from job {job_id}", remedy="join another job")
     require_offers_left(client, job_id)
     if not any(entry.peer_key):
         require_open(client, job_id)

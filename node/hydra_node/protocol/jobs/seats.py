@@ -28,7 +28,7 @@ class Occupancy(NamedTuple):
         return len(self.seated) >= self.seats
 
     def __str__(self) -> str:
-        return f"{len(self.seated)} of {pluralize(self.seats, 'seat')} taken, {len(self.waiting)} waiting"
+        return f"{len(self.seated)} of {pluralize(self.seats, 'place')} taken, {len(self.waiting)} waiting"
 
 
 def occupancy_of(client: ChainClient, job_id: int) -> Occupancy:

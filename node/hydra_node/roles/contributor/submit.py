@@ -116,7 +116,7 @@ def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed
 REPAIR_INTERVAL = 0.5
 EXPLAIN_WAIT_AFTER = 30.0  # seconds
 _OFFLINE_HINT = (
-    "the bond and reward are lost unless validators can fetch your data; "
+    "your submission is lost unless validators can fetch its data; "
     "to serve it, run: hydra-node volunteer start --no-train"
 )
 _WAITING_HINT = (
@@ -271,7 +271,7 @@ class Submitter:
         committed = await lifecycle.wait_for(client, campaign, lambda _: self._commit_event(opening), "the commitment")
         fee = committed.fee
         count = pluralize(opening.item_count, "item")
-        text = f"submission {submission} {topic}: {count}, fee {client.currency.format(fee)}"
+        text = f"submission {submission} {topic}: {count}" + client.about_money(f", fee {client.currency.format(fee)}")
         details = {"cid": opening.cid, "items": opening.item_count, "fee_wei": fee}
         self._report(Notice(text, topic, submission=submission, details=details))
         return submission
@@ -340,7 +340,8 @@ class Submitter:
 
     def _describe_penalty(self) -> str:
         bond = campaign_terms(self._client.history, self._campaign).bond
-        return f"the bond of {self._client.currency.format(bond)} is lost" if bond else "the data will not be scored"
+        loss = self._client.about_money(f"the bond of {self._client.currency.format(bond)} is lost")
+        return loss if bond and loss else "the data will not be scored"
 
     # The validators' round
 
@@ -356,7 +357,7 @@ class Submitter:
             find_peers = partial(committee_peers, self._client, self._campaign)
             async with in_background(explain_wait()):
                 await wait_until_held(self._host, self._client, submission, find_peers)
-            text = "the validators hold the data, so you may go offline; collect the bond and reward later with: "
+            text = "the validators hold the data, so you may go offline; collect what you are owed later with: "
             self._report(Notice(text + self._client.command("claim"), Topic.REPLICATED, submission=submission))
 
         with if_interrupted(self._report, Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission)):
@@ -397,7 +398,7 @@ class Submitter:
         for event in self._find(events.BondSettled, submission_id=submission):
             fate = "returned" if event.returned else burned
             text = f"the bond of {self._client.currency.format(event.bond)} was {fate}"
-            self._report(Notice(text, submission=submission))
+            self._report(Notice(self._client.about_money(text), submission=submission))
 
     async def _read(self, submission: int, result: Result | None) -> Scored:
         """Return a submission's part of a result."""

@@ -145,10 +145,13 @@ def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items:
         )
     require_tokens(client, bond + fee)
     most = client.currency.format(max_submission_fee(client, campaign, items, invited=invited), "up")
+    price = client.about_money(
+        f", bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
+        f"(up to {most} if others commit first)"
+    )
     return (
-        f"Submit {pluralize(items, 'item')} under {policy.license} to '{policy.title}', "
-        f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
-        f"(up to {most} if others commit first)? {describe_readers(client)} You agree: {policy.consent}"
+        f"Submit {pluralize(items, 'item')} under {policy.license} to '{policy.title}'{price}? "
+        f"{describe_readers(client)} You agree: {policy.consent}"
     )
 
 
@@ -178,7 +181,8 @@ async def resume(session: Session, report: Listener, campaign: int, number: int)
 def revoke(session: Session, number: int) -> None:
     """Revoke a submission, once the user has agreed. See `Submission.cancel`."""
     client, node = session.signer, WalletNode(session)
-    session.confirm(f"Revoke submission {number} for good? Until the campaign closes, this costs the bond.")
+    cost = client.about_money(" Until the campaign closes, this costs the bond.")
+    session.confirm(f"Revoke submission {number} for good?{cost}")
     forget_submission(client, node.folder, node.secrets(), number)
     text = f"submission {number} revoked; later jobs and exports leave it out, but earlier ones and copies keep it"
     session.report(Notice(text, submission=number))

@@ -79,8 +79,8 @@ def warn_if_unfunded(session: Session, address: str) -> None:
     """Warn of an address that cannot pay for gas, which often is a wallet's address on another network."""
     if not session.reader.rpc.balance_of(address):
         session.note(
-            f"warning: {address} has no ether for gas on this network. A wallet has a separate address on each "
-            "hosted network, so check that its owner sees this one after joining, in: hydra-node wallet list"
+            f"warning: {address} has no ether for gas on this network; check that its owner sees this address in: "
+            "hydra-node balance"
         )
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import msgspec
 
+from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.verification import verify
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
@@ -105,10 +106,7 @@ def require_permission_to_sponsor(session: Session) -> None:
     """
     if session.host_key is None:
         return
-    try:
-        standing = msgspec.convert(session.reader.rpc.request(greeting.STANDING, session.address), MemberStanding)
-    except msgspec.ValidationError:
-        raise HydraError("the host has not said whether you may sponsor", remedy="tell the host") from None
+    standing = _fetch_standing(session, session.address)
     if standing.may_sponsor:
         return
     if not standing.name:
@@ -120,6 +118,19 @@ def require_permission_to_sponsor(session: Session) -> None:
         "only members whom the host allows can open jobs and campaigns on this network",
         remedy=f"ask {owner} to run: hydra-node host allow {quote(name)}",
     )
+
+
+def fetch_name(session: Session, account: str) -> str:
+    """Return what the host calls the member with this address. Raises HydraError."""
+    name = _fetch_standing(session, parse_address(account)).name
+    return name if is_valid_name(name) else "a former member"
+
+
+def _fetch_standing(session: Session, account: str) -> MemberStanding:
+    try:
+        return msgspec.convert(session.reader.rpc.request(greeting.STANDING, account), MemberStanding)
+    except msgspec.ValidationError:
+        raise HydraError("the host has not said who its members are", remedy="tell the host") from None
 
 
 def fetch_host_resources(session: Session) -> HostResources:

@@ -136,7 +136,8 @@ def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, repla
     offered = membership.find_host(offered)
     if not is_same_host:
         session.note(membership.TRUST)
-    session.confirm(f"Join the network at {offered.addresses[0]} as {name!r}?")
+    if not (is_same_host and session.wallet_name in session.member_keys(offered.host_key).names()):
+        session.confirm(f"Join the network at {offered.addresses[0]} as {name!r}?")
     return enter_hosted(session, offered, name)
 
 

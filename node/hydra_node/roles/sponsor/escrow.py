@@ -57,8 +57,8 @@ async def wait_for_replication(client: ChainClient, job: int, report: Listener) 
     else:
         noun, result, command = "job", "model", f"job export {job} --out FOLDER"
     text = (
-        f"validators hold the {noun}'s inputs, so you may go offline. The refund is automatic. They keep the "
-        f"{result} for {lifecycle.RETENTION_DAYS} days after the {noun} ends; to get it, run: "
+        f"validators hold the {noun}'s inputs, so you may go offline.{client.about_money(' The refund is automatic.')} "
+        f"They keep the {result} for {lifecycle.RETENTION_DAYS} days after the {noun} ends; to get it, run: "
         + client.command(command)
     )
     report(Notice(text, Topic.REPLICATED, job=job))
@@ -71,7 +71,7 @@ def _describe_next_steps(client: ChainClient, campaign: int) -> str:
         "  to show the code for phones, on the host: hydra-node host start\n"
         "  to confirm those who have joined, on the host: hydra-node people confirm\n"
         f"  to see what has come: {client.command(f'campaign review {campaign}')}\n"
-        f"  to close it early, and pay: {client.command(f'job cancel {campaign}')}"
+        f"  to close it early: {client.command(f'job cancel {campaign}')}"
     )
 
 
@@ -94,7 +94,8 @@ def cancel(session: Session, number: int) -> None:
     job = client.escrow.job(number)
     if job.ended_at:
         refund = collect_refund(client, number)
-        session.report(TokensMoved(f"{refund.message}; it has ended", Topic.REFUNDED, refund.amount_wei, job=number))
+        text = f"{refund.message}; it has ended" if refund.message else f"{name} has ended"
+        session.report(TokensMoved(text, Topic.REFUNDED, refund.amount_wei, job=number))
     elif job.kind == Kind.CAMPAIGN:
         command = client.command(f"job wait {number}")
         text = (
@@ -102,14 +103,14 @@ def cancel(session: Session, number: int) -> None:
         )
         session.report(Notice(text, Topic.CANCELED, job=number, details={"until_at": job.work_end}))
     else:
-        session.report(describe_notice(job, number, "canceled"))
+        session.report(describe_notice(client, job, number, "canceled"))
 
 
-def describe_notice(job: Job, number: int, what_happened: str) -> Notice:
+def describe_notice(client: ChainClient, job: Job, number: int, what_happened: str) -> Notice:
     """Return the event that says until when a canceled job or campaign pays, and when it refunds."""
     earliest = format_timestamp(job.work_end + job.appeal_seconds)
-    text = (
-        f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded: "
+    text = f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid" + client.about_money(
+        ", and then the rest is refunded: "
         f"soon after {earliest} unless somebody appeals, and at the latest after {format_timestamp(job.expiry)}"
     )
     return Notice(text, Topic.CANCELED, job=number, details={"until_at": job.work_end})
@@ -126,4 +127,4 @@ def collect_refund(client: ChainClient, number: int) -> TokensMoved:
     actions.collect(client, job.sponsor)
     amount = client.escrow.ledger(number).refunded
     outcome = f"{client.currency.format(amount)} refunded" if amount else "nothing is left to refund"
-    return TokensMoved(f"{name}: {outcome}", Topic.REFUNDED, amount, job=number)
+    return TokensMoved(client.about_money(f"{name}: {outcome}"), Topic.REFUNDED, amount, job=number)

@@ -82,7 +82,7 @@ def resume_opening(session: Session, key: str) -> int | None:
     name = display_name(job.kind, number)
     text = (
         f"this request has already opened {name} ({current_phase(client, number)}), so nothing "
-        "more is escrowed; to open another, add --request-id with a new name"
+        "more is opened or paid; to open another, add --request-id with a new name"
     )
     details = {"reward_wei": job.reward, "resumed": True}
     if job.kind == Kind.CAMPAIGN:

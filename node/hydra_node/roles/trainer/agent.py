@@ -124,10 +124,11 @@ class JobEarnings:
     def raise_if_banned(self) -> None:
         if self.is_banned:
             offense = self.statement.offense or "failed an audit"
-            leave = self._client.command("leave")
+            slashed = self._client.about_money(" and slashed")
+            withdraw = f"; withdraw the remaining stake with: {self._client.command('leave')}"
             raise BannedError(
-                f"{self._client.address} was banned from job {self._job_id} and slashed: it {offense}",
-                remedy=f"check this machine's hardware; withdraw the remaining stake with: {leave}",
+                f"this trainer was banned from job {self._job_id}{slashed}: it {offense}",
+                remedy="check this machine's hardware" + self._client.about_money(withdraw),
             )
 
     async def review(self, proposed: ResultProposed) -> None:
@@ -350,9 +351,9 @@ class Trainer:
             await monitor.until(lambda: session.awaits_seat)
             had_seat = self._client.address in monitor.enrollment.seated_in
             if had_seat:
-                text = "validators found this trainer idle; earlier work is still paid, and it waits for a seat again"
+                text = "validators found this trainer idle; earlier work is still paid, and it waits for a place again"
             else:
-                text = "waiting for a seat, with no stake locked"
+                text = "waiting for a place" + self._client.about_money(", with no stake locked")
             self._report(Notice(f"job {job_id}: {text} ({occupancy_of(self._client, job_id)})", Topic.AWAITING_SEAT))
 
             # A trainer that was started for one job stays with the job that owes it pay.
@@ -361,13 +362,13 @@ class Trainer:
             if not may_move:
                 await decided
             elif other := await race(decided, monitor.retry(lambda: self._finder.until_seat_elsewhere(self.job))):
-                self._report(Notice(f"job {job_id} gave this trainer no seat; job {other} has one", Topic.MOVED_ON))
+                self._report(Notice(f"job {job_id} gave this trainer no place; job {other} has one", Topic.MOVED_ON))
                 session.gave_up = GaveUp.MOVED_ON
                 return
 
             if self._host.peer_id in monitor.active:
                 self._finder.search.reset()
-                self._report(Notice(f"job {job_id}: got a seat ({occupancy_of(self._client, job_id)})", Topic.SEATED))
+                self._report(Notice(f"job {job_id}: got a place ({occupancy_of(self._client, job_id)})", Topic.SEATED))
 
     async def _give_up_if_stalled(self) -> None:
         """Look for other work once the job has paid next to nothing for a while, unless the operator chose the job."""
@@ -394,7 +395,7 @@ class Trainer:
             # The trainer stays enrolled instead, and comes back when it has nothing better to do.
             if other := await self._monitor.retry(lambda: self._finder.seat_elsewhere(self._job_id)):
                 self._finder.defer(self._job_id, spent=0.0)  # or it would come first again, as a job in progress
-                self._report(Notice(f"job {self._job_id} has stalled; job {other} has a free seat", Topic.MOVED_ON))
+                self._report(Notice(f"job {self._job_id} has stalled; job {other} has a free place", Topic.MOVED_ON))
                 self._session.gave_up = GaveUp.MOVED_ON
                 return
 
@@ -417,15 +418,16 @@ class Trainer:
             await self._session.hand_over()  # so that its last steps are certified while it is still a trainer
             await self._monitor.retry(lambda: asyncio.to_thread(registration.leave, self._client, job_id))
             if not await self._monitor.retry(lambda: asyncio.to_thread(registration.has_joined, self._client, job_id)):
-                raise registration.RegistrationError("the job was dropped, so this trainer left; no stake stays locked")
-            text = f"left job {job_id}; earlier work is still paid, and the stake returns when it ends"
+                raise registration.RegistrationError("the job was dropped, so this trainer left; nothing stays locked")
+            text = f"left job {job_id}; earlier work is still paid"
+            text += self._client.about_money(", and the stake returns when it ends")
             self._report(Notice(text, Topic.LEFT))
         if self._client.address in self._monitor.head.expelled:
             text = f"job {job_id}: validators found a false step by this trainer and expelled it"
             self._report(Notice(f"{text}; check this machine with: hydra-node doctor", Topic.EXPELLED))
         text = f"job {job_id}: pay follows once validators have confirmed it; see: hydra-node job show {job_id}"
         if self._host.peer_id in self._monitor.enrollment.applicants:
-            text = f"job {job_id} has no work left, and this trainer got no seat; none of its stake was locked"
+            text = f"job {job_id} has no work left, and this trainer got no place; nothing was locked"
         self._report(Notice(text, Topic.AWAITING_SETTLEMENT))
         self.idle.set()
 
@@ -435,7 +437,7 @@ class Trainer:
         is_unused = not self._has_begun() or self._host.peer_id in self._monitor.enrollment.applicants
         try:
             if is_unused and await asyncio.to_thread(registration.leave_if_unused, self._client, job_id):
-                self._report(Notice(f"left job {job_id} before working on it; no stake stays locked", Topic.LEFT))
+                self._report(Notice(f"left job {job_id} before working on it; nothing stays locked", Topic.LEFT))
                 return
         except (HydraError, OSError) as error:
             self._report(Notice(f"could not leave job {job_id}: {error}"))

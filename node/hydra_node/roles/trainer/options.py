@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
@@ -57,9 +56,11 @@ class TrainerOptions:
     owed: Callable[[], int] = lambda: 0
     workload: Callable[..., TrainingWorkload] = TrainingWorkload
 
-    def least_hourly_pay(self, currency: Currency) -> int:
-        """Return `min_pay` or its default, in wei."""
-        return currency.at_least("0.1") if self.min_pay is None else self.min_pay
+    def least_hourly_pay(self, client: ChainClient) -> int:
+        """Return `min_pay` or its default, in wei. By default, a member of a hosted network works for any pay."""
+        if self.min_pay is not None:
+            return self.min_pay
+        return client.currency.at_least("0.1") if client.rpc.host_key is None else 0
 
     def planned_stake(self, client: ChainClient) -> int:
         """Return the unallocated stake to reach before joining the next job, in wei. Blocking."""

@@ -331,7 +331,7 @@ class JobFinder:
 
     async def _require_worthwhile(self, job: StoredJob, speed: float) -> None:
         if self.options.job_id is None:
-            min_pay = self.options.least_hourly_pay(self.client.currency)
+            min_pay = self.options.least_hourly_pay(self.client)
             await asyncio.to_thread(require_worthwhile, self.client, job.job_id, job.spec.global_batch, speed, min_pay)
 
     def _check_before_download(self, job_id: int, spec: TrainingSpec) -> int:
@@ -473,7 +473,8 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
 def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per_s: float, min_pay: int) -> None:
     """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a step.
 
-    Stake stays allocated until a job ends, even if the job stalls. A long one therefore needs the operator's choice.
+    Stake stays allocated until a job ends, even if the job stalls. A long one therefore needs the operator's choice,
+    except on a hosted network, where the stake is worth nothing and a job has a week to spare by default.
     """
     terms = training_terms(client.history, job_id)
     remedy = f"to join it anyway, pass --job {job_id}"
@@ -488,7 +489,7 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
     left = registration.seconds_left(job_state(client.history, job_id), client.history.now)
     if left < needed:
         raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a step", remedy=remedy)
-    if left > MAX_UNATTENDED_DAYS * 86_400:
+    if left > MAX_UNATTENDED_DAYS * 86_400 and client.rpc.host_key is None:
         raise RegistrationError(
             f"it may hold the stake for {left // 86_400} days", expected=f"at most {MAX_UNATTENDED_DAYS}", remedy=remedy
         )

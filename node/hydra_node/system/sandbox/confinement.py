@@ -84,10 +84,10 @@ def shortfall(reach: Reach = Reach.CPU) -> str:
     """Return a warning that says what a sandbox is not kept from on this system, or "" if it is fully confined."""
     exploit = "a job that exploits a flaw in a library could"
     if not _is_linux():
-        return f"jobs are confined only on Linux, so {exploit} read your files and your wallet; keep little in it"
+        return f"jobs are not confined on Windows or macOS, so {exploit} read or change your files, also your keys"
     if not landlock.version():
         return (
-            f"jobs are not confined without Landlock, so {exploit} read your files and your wallet;"
+            f"jobs are not confined without Landlock, so {exploit} read or change your files, also your keys;"
             " use Linux 5.13 or later with Landlock enabled, and no container that forbids it"
         )
     if not seccomp.is_available():

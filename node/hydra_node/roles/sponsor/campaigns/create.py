@@ -59,7 +59,7 @@ from hydra_node.system.options import require_type
 
 MIN_DEFAULT_ITEMS = 100
 DEFAULT_SECONDS = 3600
-_ITEMS_PER_CREDIT = 4  # so that the credits with which a member joins pay for fifty hours of speech
+_ITEMS_PER_CREDIT = 4
 _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 
 
@@ -262,7 +262,10 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
     session.note(
         f"capacity: {terms.max_total_items:,} items in {terms.max_submissions} submissions of up to {terms.max_items:,}"
     )
-    session.note(f"price: {amount(price)} an item, for {(offer.reward - offer.validator_fee) // price:,} items")
+    wanted = (offer.reward - offer.validator_fee) // price
+    session.note(
+        client.about_money(f"price: {amount(price)} an item, for {wanted:,} items") or f"goal: {wanted:,} items"
+    )
     if session.host_key is not None:
         session.note("everybody who has joined the host's page can contribute, each up to a tenth or two equal shares")
     elif terms.invited_only:
@@ -280,10 +283,11 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
     session.note(describe_readers(client))
     session.note(f"license: {policy.license}; contributors can withdraw their items from later jobs, even once paid")
     warn_if_unserved(session, offer, NO_TRAINERS)
-    session.confirm(
+    question = client.about_money(
         f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "
         f"validators, and pay an opening fee of {amount(client.escrow.opening_fee(offer.reward), 'up')}?"
     )
+    session.confirm(question or f"Open the campaign '{policy.title}'?")
 
 
 def _describe_opening(number: int, reward: int) -> Notice:

@@ -98,14 +98,15 @@ def review(session: Session, number: int) -> Review:
     client = session.signer
     job = client.escrow.job(number)
     if job.sponsor != client.address:
-        raise HydraError(f"only its sponsor can review campaign {number}", expected=f"the wallet of {job.sponsor}")
+        raise HydraError(f"only its sponsor can review campaign {number}", remedy=f"see: hydra-node job show {number}")
     client.history.refresh()
-    names: dict[str, str] = client.rpc.request(greeting.NAMES) if session.host_key else {}
+    is_hosted = session.host_key is not None
+    names: dict[str, str] = client.rpc.request(greeting.NAMES) if is_hosted else {}
 
     async def fetch(report: Listener) -> Review:
         async with WalletNode(session).guest(client) as host:
             received = await _receive(client, host, number, session.config, report)
-        return Review(received.delivery, received.ledger, names)
+        return Review(received.delivery, received.ledger, names, is_hosted)
 
     return session.run(fetch)
 
@@ -227,8 +228,8 @@ def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedE
         return CampaignFailedError(f"campaign {campaign} has no dataset yet: {reason} so far", remedy=remedy)
     refunded = client.currency.format(ended.refund)
     return CampaignFailedError(
-        f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded",
-        remedy=f"unless your node has collected the refund, run: {client.command('claim')}",
+        f"campaign {campaign} has no dataset: {reason}" + client.about_money(f"; {refunded} was refunded"),
+        remedy=client.about_money(f"unless your node has collected the refund, run: {client.command('claim')}"),
     )
 
 

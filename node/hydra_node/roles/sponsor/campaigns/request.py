@@ -106,11 +106,9 @@ class CampaignRequest(Options):
         if self.hours and not self.has_prompts:
             raise InvalidOptionError("--hours needs sentences to read", remedy="pass a file of them as --prompts")
         if not (self.has_reference or self.hours):
-            remedy = "pass clean examples of what you want"
+            remedy = "to have sentences read aloud, pass --prompts and --hours; or pass clean examples as --reference"
             if self.has_prompts:
-                remedy = (
-                    "answer at least one prompt yourself, and pass that; to have sentences read aloud, pass --hours"
-                )
-            raise InvalidOptionError("--reference is missing", remedy=remedy)
+                remedy = "to have them read aloud, pass --hours; or answer one yourself, and pass that as --reference"
+            raise InvalidOptionError("the campaign does not say what to collect", remedy=remedy)
         if not self.has_reference and (self.text_bytes or self.image_size):
             raise InvalidOptionError("--text-bytes and --image-size have no effect without --reference")

@@ -179,7 +179,10 @@ def _confirm(session: Session, request: JobRequest, inputs: JobInputs, spec: Tra
         default = spec.provenance.model or SmallModel.MLP.value
         model = default if request.model == AUTO_MODEL else str(request.model)
         published = f"{', '.join(shown)} and the model {model!r}"
-    session.confirm(f"Publish {published}, and escrow {amount} for {length}?")
+    if session.host_key is None:
+        session.confirm(f"Publish {published}, and escrow {amount} for {length}?")
+    else:
+        session.confirm(f"Give {published} to the trainers, for {length}?")
 
 
 async def _escrow_and_follow(

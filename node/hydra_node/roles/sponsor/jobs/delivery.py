@@ -53,7 +53,7 @@ class ModelDelivery:
                 self._exported = await export.export_found(session, candidates, self.out, report)
                 self._card = _read_card(self.out)
         if self.out and not trained.is_final:
-            report(Note("you can use the model now; this command stays only for the settlement and the refund"))
+            report(Note("you can use the model now; this command stays only until the job is settled"))
 
     async def conclude(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Once the job has ended, deliver unless that is done, and put the audit's result into an early card."""

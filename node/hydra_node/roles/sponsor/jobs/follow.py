@@ -140,7 +140,8 @@ async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: 
         if job.ended_at:
             return
         if job.canceled_at and not has_shown_stop:
-            report(describe_notice(job, number, f"stopped early, {NO_IMPROVEMENT}" if has_stopped else "canceled"))
+            what_happened = f"stopped early, {NO_IMPROVEMENT}" if has_stopped else "canceled"
+            report(describe_notice(client, job, number, what_happened))
             has_shown_stop = True
         if knows_best and not has_delivered:
             await delivery.deliver_early(tracker.host.ipfs, number, report)

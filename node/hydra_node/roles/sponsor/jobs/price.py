@@ -149,7 +149,8 @@ def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: List
     if price.offer.window < needed or price.offer.duration < 2 * catch_up:
         text = (
             f"validators as fast as this machine will decline a window below {needed:,} s or a duration below "
-            f"{2 * catch_up:,} s, and the opening fee is then lost: raise --window or --duration"
+            f"{2 * catch_up:,} s{client.about_money(', and the opening fee is then lost')}: "
+            "raise --window or --duration"
         )
         report(Notice(text))
     allowed = price.offer.duration - closing_seconds(price.offer.duration, price.offer.window)

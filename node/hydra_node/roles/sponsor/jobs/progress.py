@@ -51,7 +51,7 @@ class JobProgress:
             return str(phase)
         count = f"{self._done:,} of {self.steps:,} steps done"
         if pay_at:
-            return f"{count}; pay and refund are released at {format_timestamp(pay_at)}"
+            return f"{count}; the job is settled at {format_timestamp(pay_at)}"
         if loss is not None:
             count += f", loss {loss:.4f}"
         if self._done == self.steps:

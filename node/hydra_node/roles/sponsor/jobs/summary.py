@@ -72,6 +72,8 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
         lines |= {"audits": best_effort, "checking": "", "decline": ""}  # these assume a fixed amount of replays
         if request.payment.audit_rate is not None:
             report(Notice("warning: on a hosted network, an audit rate has an effect only if it is 0 or 1"))
+    if plan.is_hosted:  # credits are no cost, and the host's validator takes any fee
+        lines |= {"cost": "", "decline": ""}
     if _may_stop_early(request, plan):
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
         lines["stopping"] = (
@@ -330,7 +332,7 @@ def describe_trust(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bo
         return lines
     if not spec.clip or not spec.max_grad_norm:
         lines["risk"] = "with clip or max_grad_norm set to 0, a single false update can outweigh all others in its step"
-    elif spec.min_trainers < MIN_COMPARED:
+    elif spec.min_trainers < MIN_COMPARED and not is_hosted:  # a host's trainers are trusted, as its plan says
         lines["risk"] = (
             f"the job can start with {pluralize(spec.min_trainers, 'trainer')}, too few to bound a false update by "
             f"comparing it with the others; that takes --min-trainers {MIN_COMPARED}, and machines of similar speed"

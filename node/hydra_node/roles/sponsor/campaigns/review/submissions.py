@@ -4,7 +4,7 @@ import csv
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import astuple, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields
 from functools import lru_cache
 from itertools import groupby
 from operator import itemgetter
@@ -119,10 +119,15 @@ class Review:
     _delivery: Delivery = field(repr=False)
     _ledger: ReviewStore = field(repr=False)
     _names: Mapping[str, str] = field(default_factory=dict, repr=False)
+    _is_hosted: bool = field(default=False, repr=False)
 
     def name_of(self, account: str) -> str:
         """Return who is behind an account, if the sponsor is the owner of a hosted network, and otherwise ""."""
         return self._names.get(account, "")
+
+    def label_of(self, account: str) -> str:
+        """Return a contributor's name, or else the pseudonym on a hosted network, or else the address."""
+        return self.name_of(account) or (pseudonym(self._ledger.network, account) if self._is_hosted else account)
 
     def totals(self) -> dict[str, int]:
         """Return the number of items in each state and, under the key "submissions", the number of submissions."""
@@ -179,11 +184,16 @@ class Review:
         return people
 
     def write_sheet(self, out: str | Path) -> None:
-        """Write the result of `people` to the new CSV file `out`. It undoes the pseudonyms, so do not publish it."""
+        """Write the result of `people` to the new CSV file `out`. It undoes the pseudonyms, so do not publish it.
+
+        On a hosted network, where nobody is paid at an address, the file has no `invitation` and no `contributor`.
+        """
+        omitted = ("invitation", "contributor") if self._is_hosted else ()
+        columns = [column.name for column in fields(ReviewedPerson) if column.name not in omitted]
         with atomic_create(Path(out)) as temporary, temporary.open("w", encoding="utf-8", newline="") as file:
-            writer = csv.writer(file)
-            writer.writerow(column.name for column in fields(ReviewedPerson))
-            writer.writerows(map(astuple, self.people()))
+            writer = csv.DictWriter(file, columns, extrasaction="ignore")
+            writer.writeheader()
+            writer.writerows(map(asdict, self.people()))
 
     def drop(self, submission: int, items: Iterable[int] | None = None, *, reason: str = "other") -> None:
         """Leave a submission out of the dataset, or only its `items`, given by index.

@@ -1,0 +1,29 @@
+"""What a member of a hosted network reads about a job: names instead of addresses, and none of the contracts' terms."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from hydra_node.cli.console.output import Output
+from hydra_node.roles.participant.membership import fetch_name
+from hydra_node.session.session import Session
+
+_HIDDEN = {
+    *("deposited_wei", "validator_fee_wei", "refunded_wei", "refundable_at", "rate_per_sample_wei", "min_stake_wei"),
+    *("bond_wei", "submission_fee_wei", "price_wei", "window_seconds", "committee", "spec_hash", "certified_state"),
+    *("launch", "roster", "settled_rounds", "seats", "seated", "invitations"),
+}
+_ACCOUNTS = {"sponsor", "account", "trainers", "named_trainers", "waiting", "expelled"}
+"""The fields that hold an address, or a list of them."""
+
+
+def plain_fields(session: Session, output: Output, fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields to print. They stay as they are on a public chain, and in JSON."""
+    if output.as_json or session.host_key is None:
+        return dict(fields)
+    shown = {name: value for name, value in fields.items() if name not in _HIDDEN}
+    for name in _ACCOUNTS & shown.keys():
+        if isinstance(shown[name], str):
+            shown[name] = fetch_name(session, shown[name])
+        elif shown[name]:
+            shown[name] = [fetch_name(session, account) for account in shown[name]]
+    return shown
