@@ -53,6 +53,7 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
         currency=HYDRA_TOKEN,
         history=history,
         poller=fast_poller(),
+        rpc=SimpleNamespace(host_key=None),
         deployment=SimpleNamespace(chain_id=1),
         training=SimpleNamespace(address="0xRegistry"),
     )
@@ -98,6 +99,15 @@ def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monke
     vars(job).update(change)
     with pytest.raises(RegistrationError, match=message):
         check()
+
+
+def test_a_member_of_a_hosted_network_takes_a_long_job_that_pays_next_to_nothing(tmp_path: Path) -> None:
+    job = SimpleNamespace(work_end=60 * 86_400, duration=60 * 86_400, window=600, ended_at=0, canceled_at=0)
+    client = chain(states={}, joined={}, reached={})
+    client.rpc.host_key = bytes(32)
+    client.history.emit(JobUpdated, job_id=1, job=job)
+    client.history.emit(TrainingOpened, job_id=1, terms=TrainingTerms(1, 1, STEPS, 1, seats=4), trainers=[])
+    require_worthwhile(client, 1, 10, 0.01, TrainerOptions(tmp_path).least_hourly_pay(client))
 
 
 def test_a_skipped_job_is_retried_ever_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
