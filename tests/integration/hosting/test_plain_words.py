@@ -1,5 +1,6 @@
 """An organizer and a volunteer need no password, and read nothing of the contracts underneath."""
 
+import random
 import re
 from pathlib import Path
 
@@ -17,8 +18,10 @@ JARGON = re.compile(
 )
 
 
-def write_table(file: Path, rows: range) -> Path:
-    lines = [f"{row % 17},{row * 7 % 23},{'large' if row % 17 > 8 else 'small'}" for row in rows]
+def write_table(file: Path, rows: int) -> Path:
+    noise = random.Random(rows)
+    sizes = [(noise.gauss(10, 2), noise.gauss(10, 2)) for _ in range(rows)]
+    lines = [f"{length:.2f},{weight:.2f},{'large' if length + weight > 20 else 'small'}" for length, weight in sizes]
     file.write_text("\n".join(["length,weight,label", *lines]))
     return file
 
@@ -29,7 +32,7 @@ def test_a_group_trains_and_collects_without_a_password_or_a_word_of_money(
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("HYDRA_BUSY_LIMIT", "1")  # other tests keep this machine busy
     host, ann = tmp_path / "host", tmp_path / "ann"
-    table = write_table(tmp_path / "table.csv", range(200))
+    table = write_table(tmp_path / "table.csv", 200)
     printed = []
 
     def run(home: Path, *arguments: object, agrees: bool = False) -> str:
@@ -50,7 +53,7 @@ def test_a_group_trains_and_collects_without_a_password_or_a_word_of_money(
         assert "trainers: ann" in run(host, "job", "show", 1)
 
         run(host, "campaign", "create", "--reference", table, "--label=label", "--no-wait", agrees=True)
-        rows = write_table(tmp_path / "rows.csv", range(200, 240))
+        rows = write_table(tmp_path / "rows.csv", 40)
         run(ann, "data", "submit", "--campaign", 2, "--file", rows, "--no-wait", agrees=True)
         run(host, "job", "show", 2)
         run(host, "job", "cancel", 2, agrees=True)
