@@ -77,11 +77,11 @@ class Volunteer:
         stake: Amount = "",
         min_pay: Amount = "",
     ) -> int:
-        """Join a network, create the wallet, wait for funds, stake, and take job after job in the background.
+        """Join a network, and take job after job in the background. It is safe to interrupt and to repeat.
 
-        It is safe to interrupt and to repeat. The event `AwaitingFunds` says what to send where. The trainer never
-        adds to the stake, so no more can be lost than was agreed to here. If `start_at_login` is on, it passes to this
-        wallet, whose password is saved in the same way.
+        On a public chain, this first creates the wallet, waits for funds and asks before it stakes. The event
+        `AwaitingFunds` says what to send where. The trainer never adds to the stake, so no more can be lost than was
+        agreed to here. If `start_at_login` is on, it passes to this wallet, whose password is saved in the same way.
 
         Args:
             link: A host's invitation, or what `Client.invite` returned. Default: the client's network.
@@ -91,7 +91,7 @@ class Volunteer:
             name: What a host calls you. Default: your user name on this computer.
             stake: The total to reach, for all jobs. By default, a wallet with less than the usual stake, which is 100
                 tokens on most networks, stakes what it has, up to ten times that. On a hosted network, it stakes half.
-            min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens.
+            min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens, or 0 if hosted.
 
         Returns:
             The ID of the daemon's process, which outlives this one.
@@ -134,14 +134,15 @@ class Volunteer:
         if spared := [each.pid for each in processes(folder).values() if each.is_protected]:
             session.note(f"the validator or gateway keeps running as process {spared[0]}; stop it where you started it")
             unattended.discard(session.wallet_name)
-        for wallet in sorted(unattended):
-            background.warn_unattended(session, wallet)
+        if session.host_key is None:
+            for wallet in sorted(unattended):
+                background.warn_unattended(session, wallet)
         return bool(stopped)
 
     def start_at_login(self, *, enabled: bool = True) -> None:
         """Have the system start the daemon at each login, or no longer. It trains only if the last `start` did.
 
-        Unless the client has a password file, this saves the wallet's password in the system's keyring.
+        On a public chain, this saves the wallet's password in the system's keyring, unless there is a password file.
 
         Raises:
             HydraError: Another wallet volunteers, or there is neither a keyring nor a password file.
@@ -161,8 +162,8 @@ class Volunteer:
         if not (enrollment and is_own and enrollment.trains):
             min_pay_wei = enrollment.min_pay_wei if enrollment else None
             Enrollment.of(session, trains=False, min_pay_wei=min_pay_wei).save(self._home)
-        if not lasting_password_file(session.config):
-            saved_password.save(session.wallet_file.address, onboarding.verified_password(session))
+        if not lasting_password_file(session.config) and (password := onboarding.verified_password(session)):
+            saved_password.save(session.wallet_file.address, password)
         command = background.command(self._home)
         entry.install(command)
         session.note(f"the daemon will start at login, through {entry}; to undo that: hydra-node volunteer stop")
@@ -179,7 +180,8 @@ class Volunteer:
         """
         from hydra_node.daemon import saved_password
 
-        saved_password.forget(self._session.unlock().address)
+        session = self._session
+        saved_password.forget(session.wallets.load(session.wallet_file.name, session.password()).address)
         self.start_at_login(enabled=False)
 
     def pause(self, hours: float | None = None) -> None:

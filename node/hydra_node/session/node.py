@@ -55,10 +55,8 @@ class WalletNode:
     @property
     def status_command(self) -> str:
         """The command that shows the node in this data directory."""
-        folder = ["--data-dir", str(self.folder)] if self.session.config.data_dir else []
-        return terminal.shell_command(
-            ["hydra-node", "volunteer", "status", "--wallet", self.session.wallet_name, *folder]
-        )
+        folder = f" --data-dir {terminal.quote(self.folder)}" if self.session.config.data_dir else ""
+        return self.session.command("volunteer status") + folder
 
     def block_store(self) -> BlockStore:
         from hydra_node.ipfs.blockstore.store import BlockStore
@@ -178,7 +176,7 @@ class WalletNode:
     def hand_over(self, report: Listener, job: int, submission: int | None = None) -> None:
         """Leave the wallet's duties to the daemon, which is started if necessary. Blocking."""
         record = self.session.daemon.ensure_running(self.session)
-        does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
+        does = "serves your jobs" + (" and claims your rewards" if record.unlocked else ", but cannot claim")
         text = f"a background node {does}; see: {self.status_command}"
         report(Notice(text, Topic.IN_BACKGROUND, job=job, submission=submission, details={"pid": record.pid}))
 

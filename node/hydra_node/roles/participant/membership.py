@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import msgspec
 
+from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.verification import verify
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
@@ -28,11 +29,11 @@ from hydra_node.system.terminal import quote
 CONNECT_SECONDS = 6.0
 WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is funded by a transaction
 TRUST = """\
-The host controls this network completely, and its tokens are only credits, whatever their name. The host can:
+The host controls this network completely. Its credits record who gave what, and are not money. The host can:
 - read all data and models on it, and see your name, your IP address and when you are online
-- change any balance or result, and remove you
-- send this computer jobs, which run in a sandbox, if you volunteer it
-It cannot touch what your wallet holds elsewhere. Other members see your IP address and all models.
+- change any credit or result, and remove you
+- send this computer jobs to train, if you volunteer it
+Other members see your IP address and all models.
 What you submit also reaches the campaign's sponsor, confirmed people, and members who train a model on it."""
 
 
@@ -78,7 +79,7 @@ def apply(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, 
         InvalidDeploymentError: Its contracts are not this release's.
         RpcUnavailableError: It does not answer.
     """
-    secret = wallet.derive_secret(f"member/{link.host_key.hex()}")  # so that the wallet's file restores it
+    secret = wallet.derive_secret(f"member/{link.host_key.hex()}")  # so that the key's file restores it
     access = HostAccess(link.host_key, secret, link.addresses)
     member_key = Identity.from_seed(access.secret).public_key
     signature = wallet.for_host(link.host_key).sign_message(greeting.statement(member_key))
@@ -105,10 +106,7 @@ def require_permission_to_sponsor(session: Session) -> None:
     """
     if session.host_key is None:
         return
-    try:
-        standing = msgspec.convert(session.reader.rpc.request(greeting.STANDING, session.address), MemberStanding)
-    except msgspec.ValidationError:
-        raise HydraError("the host has not said whether you may sponsor", remedy="tell the host") from None
+    standing = _fetch_standing(session, session.address)
     if standing.may_sponsor:
         return
     if not standing.name:
@@ -120,6 +118,19 @@ def require_permission_to_sponsor(session: Session) -> None:
         "only members whom the host allows can open jobs and campaigns on this network",
         remedy=f"ask {owner} to run: hydra-node host allow {quote(name)}",
     )
+
+
+def fetch_name(session: Session, account: str) -> str:
+    """Return what the host calls the member with this address. Raises HydraError."""
+    name = _fetch_standing(session, parse_address(account)).name
+    return name if is_valid_name(name) else "a former member"
+
+
+def _fetch_standing(session: Session, account: str) -> MemberStanding:
+    try:
+        return msgspec.convert(session.reader.rpc.request(greeting.STANDING, account), MemberStanding)
+    except msgspec.ValidationError:
+        raise HydraError("the host has not said who its members are", remedy="tell the host") from None
 
 
 def fetch_host_resources(session: Session) -> HostResources:
