@@ -76,6 +76,8 @@ if TYPE_CHECKING:
     from hydra_node.roles.participant.account import Balance as Balance
     from hydra_node.roles.participant.account import Transaction as Transaction
     from hydra_node.roles.participant.campaign_status import CampaignStatus as CampaignStatus
+    from hydra_node.roles.participant.computers import Computer as Computer
+    from hydra_node.roles.participant.computers import ComputerState as ComputerState
     from hydra_node.roles.participant.diagnosis import Finding as Finding
     from hydra_node.roles.participant.job_status import JobStatus as JobStatus
     from hydra_node.roles.participant.listing import Summary as Summary

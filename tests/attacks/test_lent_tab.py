@@ -75,7 +75,7 @@ def models_of(host: Hosted, job: int) -> tuple[FlatModel, Saboteur]:
 async def lend(person: ScriptedPerson, key: int, model: FlatModel) -> NoReturn:
     """Do what the page does once its button is pressed, but try again even after a refusal."""
     while True:
-        if offer := await person.ask("/compute/offer", ready=1):
+        if offer := await person.ask("/compute/offer", cores=1):
             tab = ScriptedBrowser(key, model, offer["gateway"])
             with contextlib.suppress(PageRefusedError, aiohttp.WSServerHandshakeError):
                 ticket = await person.ask("/people/tickets", b"")
@@ -85,7 +85,7 @@ async def lend(person: ScriptedPerson, key: int, model: FlatModel) -> NoReturn:
 
 async def keep_ready(person: ScriptedPerson) -> NoReturn:
     while True:
-        await person.ask("/compute/offer", ready=1)
+        await person.ask("/compute/offer", cores=1)
         await asyncio.sleep(3)
 
 

@@ -247,7 +247,7 @@ class HostedRehearsal(Rehearsal):
         for machine in self.TRAINERS:
             member, wallet = members[machine.name], self.friends.address(machine)
             earned = sum(books.paid(self.client, job, wallet) for job in range(CAMPAIGN, last_job + 1))
-            assert (member["state"], int(member["earned_wei"])) == ("online", earned), member
+            assert (member["state"], int(member["earned_wei"])) == ("ready", earned), member
 
     def keeper(self) -> tuple[Machine, Path]:
         (node,) = self.host_folder.path.glob("validator/nodes/validator/host-*")

@@ -18,6 +18,7 @@ from hydra_node.daemon import background
 from hydra_node.events import Departure, Deployed, Listener, ModelExported, NetworkJoined, Plan
 from hydra_node.roles.participant import account, listing
 from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
+from hydra_node.roles.participant.computers import Computer, fetch_computers
 from hydra_node.roles.participant.listing import Summary
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
@@ -138,6 +139,13 @@ class Client:
 
         with following_host(self.session):
             return networks.join(self.session, link, rpc, replace=replace, name=name)
+
+    def computers(self) -> list[Computer]:
+        """List the computers of a hosted network, and the browser tabs that people lend it. This is one request.
+
+        The list is empty on a network without a host, and for a member whom the host does not allow to sponsor.
+        """
+        return fetch_computers(self.session.reader.rpc)
 
     def leave(self) -> Departure:
         """Take no more work, claim all pay and refunds, and unbond and withdraw all stake. Repeat it until all is back.

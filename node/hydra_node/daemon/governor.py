@@ -15,9 +15,10 @@ from hydra_node.daemon import pause
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
-from hydra_node.events import Event
+from hydra_node.events import Event, Notice, Step, Topic
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.tasks import in_background
+from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
 from hydra_node.runner.disk import trainer_quota
 from hydra_node.session.config import InvalidConfigError
 from hydra_node.session.limits import Limits
@@ -25,6 +26,19 @@ from hydra_node.system import power
 
 CHECK_SECONDS = 2.0
 DISK_SECONDS = 600.0  # for which the reported disk limit may be old, since the default takes a walk over the files
+ON_BATTERY = "the computer is on battery power"
+_FOR_THE_HOST = {pause.Pause().reason: "paused by its owner", ON_BATTERY: "on battery", " (the setting busy_limit)": ""}
+"""The words of a pause's reason that address the computer's owner, and what a host is told in their place."""
+_STAGES: dict[str, str] = {
+    Topic.FETCHING: "downloading the model",
+    Topic.AWAITING_SEAT: "waiting for its turn in a job",
+    Topic.SEATED: "downloading the data and checking the model",
+    Topic.BENCHMARK: "waiting for the training to begin",
+    Topic.DISK_FULL: "its disk is full",
+    Topic.TRAINED: "",
+    Topic.WAITING: "",
+}
+"""What a host is told after a trainer's notice. The notices themselves are too long, and speak of pay."""
 
 _log = logging.getLogger(__name__)
 
@@ -34,7 +48,7 @@ def restriction(limits: Limits, now: datetime.time, *, is_on_battery: bool) -> s
     if limits.hours is not None and now not in limits.hours:
         return f"it is outside the hours {limits.hours}"
     if is_on_battery and not limits.on_battery:
-        return "the computer is on battery power"
+        return ON_BATTERY
     return ""
 
 
@@ -53,6 +67,7 @@ class Governor:
         self._source = source
         self._limits = source.defaults
         self._pause_reason = ""
+        self._stage = ""
         self._settings_error = ""
         self._meter = LoadMeter()
         self._demand = OwnerDemand()
@@ -68,6 +83,24 @@ class Governor:
         """Take note of one of the trainer's events, in any thread."""
         with self._observing:
             self._activity = self._activity.after(event)
+            if isinstance(event, Step):
+                self._stage = f"job {event.job}"
+            elif isinstance(event, Notice) and event.topic in (Topic.PASSED_OVER, Topic.JOB_FAILED):
+                self._stage = event.message.partition(";")[0]  # the rest is a remedy for the computer's owner
+            elif isinstance(event, Notice):
+                self._stage = _STAGES.get(event.topic, self._stage)
+
+    def describe(self) -> list[Computer]:
+        """Return this computer's report for a host, which fills in the name."""
+        state = ComputerState.TRAINING if self._activity.state is TrainerState.TRAINING else ComputerState.READY
+        reason = self._stage
+        if self._pause_reason:
+            state = ComputerState.PAUSED
+            reason = self._pause_reason
+            for own_words, plain_words in _FOR_THE_HOST.items():
+                reason = reason.replace(own_words, plain_words)
+        cores = self._limits.usable_threads
+        return [Computer("", is_tab=False, state=state, reason=reason[:MAX_TEXT_LENGTH], cores=cores)]
 
     @contextlib.asynccontextmanager
     async def governing(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:

@@ -22,6 +22,7 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
+from hydra_node.roles.participant.computers import keep_host_informed
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -74,7 +75,7 @@ def launch(session: Session, client: ChainClient, options: TrainerOptions, limit
         async with WalletNode(session).exclusive(client, TRAINER_PEER) as (host, me):
             peer = str(host.peer_id)
             report(Notice(f"peer {peer} at {host.address}", Topic.TRAINER_STARTED, details={"peer": peer}))
-            await train_within(limits, host, client, options, wallet=session.wallet_name, me=me, report=report)
+            await train_within(limits, host, client, options, session=session, me=me, report=report)
 
     return session.start(work, daemon=client)
 
@@ -85,12 +86,12 @@ async def train_within(
     client: ChainClient,
     options: TrainerOptions,
     *,
-    wallet: str,
+    session: Session,
     me: Registration,
     report: Listener,
 ) -> None:
-    """Train under the owner's changing limits, and publish the activity under the name of the `wallet`."""
-    governor = Governor(limits, host.store, Activity.starting(limits.home, wallet, host.directory))
+    """Train under the owner's changing limits, and publish the activity for the owner and for any host."""
+    governor = Governor(limits, host.store, Activity.starting(limits.home, session.wallet_name, host.directory))
     governed = replace(options, pause_reason=lambda: options.pause_reason() or governor.current_pause_reason())
     lines = ProgressLines(report, client.currency)
 
@@ -108,7 +109,7 @@ async def train_within(
     async with governor.governing(apply):
         training = partial(train, host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
         recovery = Recovery(host.directory, observe)
-        async with in_background(recovery.watch_disk()):
+        async with in_background(recovery.watch_disk(), keep_host_informed(session.endpoint(), governor.describe)):
             await again_after_restore(partial(recovery.run, training))
 
 

@@ -36,6 +36,7 @@ from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.roles.participant.account import Amount, confirm_stake
+from hydra_node.roles.participant.computers import keep_host_informed
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.trainer.agent import BannedError
@@ -132,7 +133,7 @@ def run_gateway(
         if compute.tabs:  # people lend their tabs whatever a job pays, as long as it advances
             trainer = replace(trainer, pause_reason=compute.tabs.pause_reason, min_pay=1)
             report = compute.tabs.observing(report)
-        train = partial(train_within, limits, host, chain, trainer, wallet=session.wallet_name, me=me, report=report)
+        train = partial(train_within, limits, host, chain, trainer, session=session, me=me, report=report)
         while trains:
             await _train_until_it_ends(train, payouts, compute.tabs, report)
             if options.job:
@@ -152,13 +153,15 @@ def run_gateway(
             tabs = LentTabs(people.book, ledger) if people else None
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains, tabs=tabs)
             routes = [*compute.routes(), *more_routes]
-            if people is None:
+            if people is None or tabs is None:
                 rationed = RationedRelayer(host, chain, budget, options.campaigns, payouts.owed)
                 routes += DataApi(await stack.enter_async_context(rationed.running())).routes()
             else:
                 relayer = await stack.enter_async_context(PeopleRelayer(host, chain, people).running())
                 listening = ListeningApi(host, chain, ReviewStore.of(node.folder, chain), people.book)
-                await stack.enter_async_context(in_background(listening.run()))
+                await stack.enter_async_context(
+                    in_background(listening.run(), keep_host_informed(session.endpoint(), tabs.describe))
+                )
                 routes += [*PeopleDataApi(relayer, people.book, node.folder).routes(), *listening.routes()]
             server = Gateway(
                 routes,

@@ -35,6 +35,7 @@ from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant import membership, networks
 from hydra_node.roles.participant.account import Amount, positive_amount
+from hydra_node.roles.participant.computers import ComputerState, describe_computers
 from hydra_node.roles.participant.join_link import InvitationLink
 from hydra_node.session import config as settings
 from hydra_node.system import autostart, extras, supervisor
@@ -86,7 +87,8 @@ class MemberStatus:
 
     Attributes:
         name: What the host calls it. "page" stands for the browsers that train.
-        state: "online", "offline" or "removed".
+        state: That of its `Computer`, which is "ready", "training", "paused" or "away"; or else "removed".
+        reason: Why it is in that state, or "". For the page, this describes the tabs that people lend.
         may_sponsor: Whether it may open jobs and campaigns.
         samples: The training samples for which it has been paid.
         items: The items of data that it has submitted.
@@ -99,6 +101,7 @@ class MemberStatus:
 
     name: str
     state: str
+    reason: str
     may_sponsor: bool
     samples: int
     items: int
@@ -266,17 +269,23 @@ class HostedNetwork:
     def members(self) -> list[MemberStatus]:
         """List the members with what each has contributed. Raises HydraError if the network is not running."""
         self._require_running()
-        online = self._state().online
+        running = self._state()
+        states = {each.name: (each.state, each.reason) for each in running.computers if not each.is_tab}
+        tabs = describe_computers([each for each in running.computers if each.is_tab])
+        for service in HostService:
+            state = ComputerState.AWAY if service in running.waiting_for else ComputerState.READY
+            states[service] = (state, tabs if service is HostService.PAGE else "")
         chain = self._chain()
         totals = contributions.count(chain.history)
         members = []
         for member in self._book().members:
             account = member.account
-            state = "online" if member.name in online else "offline"
+            state, reason = states.get(member.name, (ComputerState.AWAY, ""))
             members.append(
                 MemberStatus(
                     name=member.name,
                     state="removed" if member.is_removed else state,
+                    reason=reason,
                     may_sponsor=member.may_sponsor,
                     samples=totals.samples[account],
                     items=totals.items[account],

@@ -4,6 +4,7 @@ import msgspec
 
 from hydra_node.hosting.members import HostService
 from hydra_node.hosting.reach import HostReach
+from hydra_node.roles.participant.computers import Computer
 
 STATE = "hydra_state"
 """Returns a `HostState`."""
@@ -26,8 +27,8 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
         is_paused: Whether the chain's clock stands still, because the validator is down.
         waiting_for: The services that are not ready.
         failures: Why any of them has exited.
-        online: The names of the members that are connected.
-        slowed: The names of those that have used up their share of the host's time.
+        computers: The state of each current member's computer, and of each tab that a person lends.
+        slowed: The names of the members that have used up their share of the host's time.
     """
 
     reach: HostReach | None
@@ -35,5 +36,5 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
     is_paused: bool
     waiting_for: tuple[HostService, ...]
     failures: tuple[str, ...]
-    online: tuple[str, ...]
+    computers: list[Computer]
     slowed: tuple[str, ...]

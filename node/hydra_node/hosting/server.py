@@ -6,6 +6,7 @@ import logging
 import secrets
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -26,6 +27,7 @@ from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.book import PersonBook
 from hydra_node.hosting import cancellation, forwarding, reach, services, treasury
+from hydra_node.hosting.attendance import Attendance
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
@@ -40,6 +42,7 @@ from hydra_node.p2p.admission import MemberEntry, MemberFilter, Membership
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import in_background, race
+from hydra_node.roles.participant.computers import Computer
 from hydra_node.roles.participant.membership import is_valid_name
 from hydra_node.system.filesystem import write_private
 from hydra_node.system.routes import mdns
@@ -48,7 +51,6 @@ log = logging.getLogger(__name__)
 
 RELAY_SPEED = 100e6
 """Bytes per second. Only members can use the relay, and it may be their only way to the validator."""
-ONLINE_SECONDS = 30.0
 VALIDATOR_SILENCE_SECONDS = 20.0
 """A validator that runs asks for the chain's news every few seconds. After this long without a request, it is down."""
 VALIDATOR_HUNG_SECONDS = 100.0
@@ -111,6 +113,7 @@ class RunningHost:
         self._admission: MemberFilter = node.admission
         self._operator_key = node.admission.membership.member.public_key
         self._book = book
+        self._attendance = Attendance()
         self._services = {service: ServiceProcess(folder, service) for service in HostService}
         self._trusted_api = EthApi(self.producer)
         self._member_api = EthApi(self.producer, MAX_GAS)
@@ -229,6 +232,8 @@ class RunningHost:
             greeting.CANCEL: partial(self._cancel, member),
             greeting.NAMES: partial(self._names, key),
             greeting.RESOURCES: partial(self._resources, key),
+            greeting.REPORT: partial(self._report, member),
+            greeting.COMPUTERS: partial(self._computers, key),
         }
         return Caller(api.methods() | own, budget)
 
@@ -258,6 +263,20 @@ class RunningHost:
         if caller is None or not caller.may_sponsor:
             raise RefusalError("the host tells only its sponsors how much room it has")
         return msgspec.to_builtins(services.spare_resources(self._folder, ChainClient(funds.rpc, deployment)))
+
+    async def _report(self, sender: GroupMember, report: Computer) -> None:
+        """Take a member's report. Like `_computers`, it is a coroutine so that only the event loop uses the reports."""
+        self._attendance.note(sender, report, time.time())
+
+    async def _computers(self, key: bytes) -> list[Computer]:
+        """Tell a sponsor which computers could train. People have given their names to the host's owner alone."""
+        caller = self._book.with_key(key)
+        if caller is None or not caller.may_sponsor:
+            return []
+        found = self._attendance.computers(self._book, time.time())
+        if caller is self._book.owner:
+            return found
+        return [replace(each, name="somebody") if each.is_tab else each for each in found]
 
     async def _welcome(self, member: GroupMember) -> Any:
         """Fund a newcomer, and return the deployment. Those who arrive together are funded in one block."""
@@ -303,8 +322,6 @@ class RunningHost:
     def _state(self) -> HostState:
         now = time.monotonic()
         callers = self.endpoint.callers
-        online = {key for key, caller in callers.items() if now - caller.heard_at < ONLINE_SECONDS}
-        online |= {member for peer in self._node.peers if (member := self._admission.member_of(peer))}
         slowed = {key for key, caller in callers.items() if caller.budget and caller.budget.is_used_up(now)}
         self._was_reached |= self._has_member_from_the_internet()
         found = self._surroundings
@@ -314,6 +331,6 @@ class RunningHost:
             is_paused=self.producer.is_paused,
             waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
             failures=tuple(each.failure for each in self._services.values() if each.failure),
-            online=tuple(member.name for member in self._book.current if member.key in online),
+            computers=self._attendance.computers(self._book, time.time()),
             slowed=tuple(member.name for member in self._book.current if member.key in slowed),
         )

@@ -12,6 +12,7 @@ import pytest
 
 from harness.scripted_browsers import JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
 from harness.scripted_person import PageRefusedError, ScriptedPerson
+from hydra_node import Computer, ComputerState
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.events import Joined, Notice, Topic
@@ -179,11 +180,14 @@ async def test_the_page_trains_only_while_a_confirmed_person_is_ready(
     assert lent is not None
     ann, waiting = scene.join("Ann"), scene.join("Ben", PersonState.UNCONFIRMED)
     await scene.ask(ann, "/compute/offer")
-    await scene.ask(waiting, "/compute/offer?ready")
-    assert lent.pause_reason()
+    await scene.ask(waiting, "/compute/offer?cores=4")
+    await scene.ask(ann, "/compute/offer?cores=many")
+    assert lent.pause_reason() and not lent.describe()
+    await scene.ask(ann, "/compute/offer?cores=99999&pause=" + 500 * "x")
+    assert lent.pause_reason() and lent.describe() == [Computer("Ann", True, ComputerState.PAUSED, 160 * "x", 1024)]
 
-    await scene.ask(ann, "/compute/offer?ready")
-    assert not lent.pause_reason()
+    await scene.ask(ann, "/compute/offer?cores=4")
+    assert not lent.pause_reason() and lent.describe() == [Computer("Ann", True, ComputerState.READY, "", 4)]
     monkeypatch.setattr(tabs, "READY_SECONDS", 0.0)
     assert lent.pause_reason()
 

@@ -12,7 +12,7 @@ from unittest.mock import MagicMock
 import psutil
 import pytest
 
-from hydra_node import Client, Config, HydraError, Limits, Volunteer
+from hydra_node import Client, ComputerState, Config, HydraError, Limits, Volunteer
 from hydra_node.daemon import activity, governor, saved_password
 from hydra_node.daemon.__main__ import Service
 from hydra_node.daemon.activity import Activity, TrainerState
@@ -135,8 +135,13 @@ async def test_a_running_trainer_follows_its_owner(
     with register(tmp_path, Rank.EXCLUSIVE):
         async with asyncio.timeout(30), trainer.governing(applied.put_nowait):
             assert trainer.current_pause_reason() and volunteer.status().trainers[0].state is TrainerState.PAUSED
+            assert str(trainer.describe()[0]).endswith("is paused (paused by its owner)")
             volunteer.resume()
             await until(lambda _: not trainer.current_pause_reason())
+            trainer.observe(Notice("skipping job 3: it does not fit in memory; raise the limit", Topic.PASSED_OVER))
+            trainer.observe(Notice("job 2 has paid"))
+            (told,) = trainer.describe()
+            assert (told.state, told.reason) == (ComputerState.READY, "skipping job 3: it does not fit in memory")
             now = datetime.datetime.now()
             volunteer.set_limits(threads=3, hours=f"{(now.hour + 2) % 24}:00-{(now.hour + 3) % 24}:00")
             await until(lambda limits: limits.threads == 3)

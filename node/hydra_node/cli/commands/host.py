@@ -71,7 +71,7 @@ def stop(client: Client, output: Output) -> None:
 
 
 def status(client: Client, output: Output) -> None:
-    """Show whether the host can be reached, who is online, and what each member has contributed.
+    """Show whether the host can be reached, which computers are ready, and what each member has contributed.
 
     Example: hydra-node host status
     """

@@ -151,8 +151,8 @@ class ComputeService:
                 connection.close(WSCloseCode.GOING_AWAY, "The job has paused or ended.")
 
     async def _describe(self, request: web.Request) -> web.StreamResponse:
-        if self.tabs and "ready" in request.query:
-            await self.tabs.note_ready(request)
+        if self.tabs and "cores" in request.query:
+            await self.tabs.note_tab(request, lambda person: bool(self._offer and self._offer.pool.browsers_of(person)))
         offer = self._offer
         if offer is None:
             return web.json_response(None)

@@ -11,16 +11,21 @@ import asyncio
 import contextlib
 import math
 import time
+from collections.abc import Callable
 
 from aiohttp import web
+from cachetools import TTLCache
 
 from hydra_node.events import Event, Joined, Listener, Notice, Topic
 from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.gateway.people.access import confirmed_person_of
 from hydra_node.gateway.people.book import Person, PersonBook, PersonState
+from hydra_node.roles.participant.computers import MAX_CORES, MAX_TEXT_LENGTH, Computer, ComputerState
 
 READY_SECONDS = 180.0
 """How long a tab counts as ready after it has said so. A browser runs a hidden tab's timers only once a minute."""
+LISTED_SECONDS = 75.0
+"""How long the host is told of a tab after its latest request."""
 BARRED = "A result of one of your devices was wrong, so they get no more work."
 LINK_ENDED = "This link no longer lets you compute. Ask the organizer."
 CANNOT_TRAIN = "The host cannot train the latest job in browsers. The organizer finds the reason in the page's log."
@@ -39,6 +44,7 @@ class LentTabs:
         self._book = book
         self._ledger = ledger
         self._ready_at = -math.inf
+        self._lent = TTLCache[str, Computer](math.inf, LISTED_SECONDS)  # one for each confirmed person at most
 
     async def admit(self, request: web.Request) -> Person:
         """Return the person who has sent a request. Raises HTTPForbidden unless that person may compute."""
@@ -52,11 +58,28 @@ class LentTabs:
         current = self._book.with_secret(person.secret)
         return current is not None and current.state is PersonState.CONFIRMED
 
-    async def note_ready(self, request: web.Request) -> None:
-        """Count the tab that has sent a request as ready, if its person may compute."""
-        with contextlib.suppress(web.HTTPForbidden):  # the tab learns the reason from its account
-            await self.admit(request)
-            self._ready_at = time.monotonic()
+    async def note_tab(self, request: web.Request, is_computing: Callable[[str], bool]) -> None:
+        """Note what a tab says about itself, if its person may compute.
+
+        Args:
+            request: Its query has the tab's `cores`, and the reason for a `pause` unless the tab is ready.
+            is_computing: Tells whether a tab of the person with a given account works for a job now.
+        """
+        # A tab that may not compute learns the reason from its account.
+        with contextlib.suppress(web.HTTPForbidden, ValueError):
+            person = await self.admit(request)
+            cores = min(max(1, int(request.query["cores"])), MAX_CORES)
+            pause = request.query.get("pause", "")[:MAX_TEXT_LENGTH]
+            state = ComputerState.PAUSED
+            if not pause:
+                self._ready_at = time.monotonic()
+                state = ComputerState.TRAINING if is_computing(person.account.lower()) else ComputerState.READY
+            reason = pause or self.trouble
+            self._lent[person.name] = Computer(person.name, is_tab=True, state=state, reason=reason, cores=cores)
+
+    def describe(self) -> list[Computer]:
+        """Return a report for the host on each person who lends a tab now."""
+        return [tab for name in list(self._lent) if (tab := self._lent.get(name))]  # one may expire meanwhile
 
     def pause_reason(self) -> str:
         """Return why the page must not train now, or an empty string."""

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import WAITING_FOR_TRAINERS
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener
@@ -15,6 +16,7 @@ from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.seats import occupancy_of
+from hydra_node.roles.participant.computers import describe_computers, fetch_computers
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
 from hydra_node.roles.participant.escrow import EscrowStatus, escrow_fields
 from hydra_node.session.node import WalletNode
@@ -68,6 +70,8 @@ def job_status(session: Session, number: int) -> JobStatus:
     """Read a job's state from the chain, and its spec and pay from peers."""
     client = session.reader
     escrow = escrow_fields(client, number)
+    if escrow["phase"] == WAITING_FOR_TRAINERS and (computers := fetch_computers(client.rpc)):
+        escrow["phase"] = f"waiting for computers: {describe_computers(computers)}"
     terms = client.training.terms(number)
     head = head_of(client.history, number)
     accusations = client.history.find(Accused, job_id=number)

@@ -30,6 +30,7 @@ WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is fu
 TRUST = """\
 The host controls this network completely, and its tokens are only credits, whatever their name. The host can:
 - read all data and models on it, and see your name, your IP address and when you are online
+- see whether this computer trains or why it pauses, and show that to members who may open jobs
 - change any balance or result, and remove you
 - send this computer jobs, which run in a sandbox, if you volunteer it
 It cannot touch what your wallet holds elsewhere. Other members see your IP address and all models.

@@ -1,7 +1,8 @@
 """Warns a sponsor, before it pays, of a job or campaign that nobody is there to serve.
 
 The chain shows who has staked, but not who is online, and a trainer may stake only when it joins. So a shortage is a
-warning and never an error, and the absence of a warning promises nothing.
+warning and never an error, and the absence of a warning promises nothing. A host knows more: its members tell it
+whether they can train now.
 """
 
 from collections.abc import Sequence
@@ -15,17 +16,22 @@ from hydra_node.devnet import network_file, workers
 from hydra_node.devnet.network import Devnet
 from hydra_node.events import Notice, Topic
 from hydra_node.protocol.terms import Offer
+from hydra_node.roles.participant.computers import count_trainers, describe_computers, fetch_computers
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """A job needs this many `trainers` with `stake` wei each. If it has `named` any addresses, only those count."""
+    """A job needs this many `trainers` with `stake` wei each. If it has `named` any addresses, only those count.
+
+    If it `takes_tabs`, the browser tabs that people lend to a host's page can be one of its trainers.
+    """
 
     trainers: int
     stake: int
     named: Sequence[str] = ()
+    takes_tabs: bool = False
 
 
 NO_TRAINERS = Demand(trainers=0, stake=0)
@@ -97,6 +103,9 @@ def explain(shortage: Shortage, demand: Demand, supply: Supply, currency: Curren
 
 def warn_if_unserved(session: Session, offer: Offer, demand: Demand) -> None:
     """Report one notice with any shortages, their remedies and what the sponsor could lose. It needs no wallet."""
+    if session.host_key is not None:
+        _warn_of_absent_computers(session, demand)
+        return
     supply = _read_supply(session, demand)
     shortages = find_shortages(demand, supply)
     if not shortages:
@@ -111,6 +120,15 @@ def warn_if_unserved(session: Session, offer: Offer, demand: Demand) -> None:
         *(f"  {explain(shortage, demand, supply, currency)}" for shortage in shortages),
     ]
     session.report(Notice("\n".join(lines), Topic.UNSERVED))
+
+
+def _warn_of_absent_computers(session: Session, demand: Demand) -> None:
+    """Say who is paused or away, if a hosted network has too few trainers now. Its host always has a validator."""
+    computers = fetch_computers(session.reader.rpc)
+    if computers and count_trainers(computers, takes_tabs=demand.takes_tabs) < demand.trainers:
+        needed = pluralize(demand.trainers, "computer")
+        text = f"warning: the job will wait until it has {needed}: {describe_computers(computers)}"
+        session.report(Notice(text, Topic.UNSERVED))
 
 
 def _count_trainers(demand: Demand, supply: Supply) -> int:

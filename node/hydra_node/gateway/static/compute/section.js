@@ -83,9 +83,9 @@ export class ComputeSection {
 
   async #refresh() {
     try {
-      // A host's page joins a job only while a tab says that it is ready.
-      const isReady = isStarted() && !this.#pauseReason();
-      this.#offer = await getJson(isReady ? "/compute/offer?ready" : "/compute/offer");
+      // A host's page joins a job only while a tab reports no pause. The organizer sees this report too.
+      const report = new URLSearchParams({ cores: `${navigator.hardwareConcurrency ?? 1}`, pause: this.#pauseReason() });
+      this.#offer = await getJson(isStarted() ? `/compute/offer?${report}` : "/compute/offer");
       showOffer(this.#offer);
       const wasWaiting = this.#account?.invited === false;
       this.#account = await fetchAccount(this.#address);

@@ -163,10 +163,8 @@ def _review(session: Session, request: JobRequest, planned: JobPlan, price: Quot
     warn_of_terms(chain, planned, price, session.report)
     for trainer in planned.trainers:  # the list cannot be corrected once the job is open
         warn_if_unfunded(session, trainer)
-    needed = planned.spec.min_trainers
-    if planned.is_hosted and planned.spec.browsers and not planned.trainers:
-        needed -= 1  # the host's page stakes only once somebody lends it a tab
-    warn_if_unserved(session, price.offer, Demand(needed, price.terms.stake, planned.trainers))
+    demand = Demand(planned.spec.min_trainers, price.terms.stake, planned.trainers, planned.spec.browsers)
+    warn_if_unserved(session, price.offer, demand)
     return shown
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import statistics
+import time
 from collections.abc import Sequence
 from functools import lru_cache, partial
 
@@ -25,6 +26,7 @@ from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import pin_model, publish_inputs
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.terms import Offer, check_training
+from hydra_node.roles.participant.computers import REPORT_SECONDS, fetch_computers
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.sponsor.escrow import collect_refund, describe_notice, resumable, serve_inputs
@@ -149,18 +151,21 @@ async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: 
 
 
 async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, report: Listener) -> None:
-    """Report each change of a training job's phase and of its certified steps, until it has ended."""
+    """Report each change of a training job's phase, its certified steps and whom it waits for, until it has ended."""
     spec = await fetch_spec(client, ipfs, job)
     name = display_name(Kind.TRAINING, job, job_title(spec) if spec else "")
     terms = lifecycle.training_terms(client.history, job)
     progress = JobProgress(terms.steps, takes_tabs=bool(spec and spec.browsers and client.rpc.host_key))
     pay_at: int | None = None
     seen = 0
+    asked_at = 0.0
     shown = ""
     loss_of = lru_cache(maxsize=1)(partial(_training_loss, ipfs))
 
     def news(state: Job) -> bool:
-        return bool(state.ended_at) or client.history.changes != seen
+        # A computer that pauses or returns changes nothing on the chain.
+        is_outdated = bool(progress.computers) and time.monotonic() > asked_at + REPORT_SECONDS
+        return bool(state.ended_at) or client.history.changes != seen or is_outdated
 
     while not lifecycle.job_state(client.history, job).ended_at:
         seen = client.history.changes
@@ -175,6 +180,8 @@ async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, repo
             pay_at = proposed.appeal_end
         certifications = head_of(client.history, job).certifications
         loss = await asyncio.to_thread(loss_of, certifications[-1]) if certifications else None
+        progress.computers = await asyncio.to_thread(fetch_computers, client.rpc)
+        asked_at = time.monotonic()
         text = progress.describe(phase, pay_at, loss)
         if text != shown:
             report(Progress(f"{name}: {text}", job=job, steps=steps, loss=loss))

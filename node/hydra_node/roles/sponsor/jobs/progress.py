@@ -1,9 +1,11 @@
 """What a sponsor is told while its training job runs."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, WAITING_FOR_TRAINERS, Phase
 from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.roles.participant.computers import Computer, count_trainers, describe_computers
 
 TOLERANCE = 0.25
 """The fraction of the remaining time by which an estimate must be off before it is revised."""
@@ -19,10 +21,12 @@ class JobProgress:
     Attributes:
         steps: The number of steps that the job is to take.
         takes_tabs: Whether people can train the job in a tab of the host's page.
+        computers: What a host has last said about its members. It is empty if there is no host.
     """
 
     steps: int
     takes_tabs: bool = False
+    computers: Sequence[Computer] = ()
     _done: int = field(default=0, init=False)
     _first: tuple[int, int] | None = field(default=None, init=False)
     _end: int = field(default=0, init=False)
@@ -45,8 +49,11 @@ class JobProgress:
 
     def describe(self, phase: Phase, pay_at: int | None, loss: float | None = None) -> str:
         """Return one line. `pay_at` is the chain time at which the closing result becomes final, once there is one."""
-        if phase.label == WAITING_FOR_TRAINERS:
-            return f"{phase}; {_LEND_A_TAB if self.takes_tabs else _ASK_A_VOLUNTEER}"
+        if phase.label == WAITING_FOR_TRAINERS or self._is_deserted(phase):
+            text = f"{phase}; {_ASK_A_VOLUNTEER}"
+            if self.computers:
+                text = f"waiting for computers: {describe_computers(self.computers)}"
+            return f"{text}; {_LEND_A_TAB}" if self.takes_tabs else text
         if not self._done or phase.label == UNDER_APPEAL:
             return str(phase)
         count = f"{self._done:,} of {self.steps:,} steps done"
@@ -59,3 +66,9 @@ class JobProgress:
         if self._end and phase.label == TRAINING:
             return f"{count}; training ends at about {format_timestamp(self._end)}"
         return f"{count}; {phase}"
+
+    def _is_deserted(self, phase: Phase) -> bool:
+        """Return whether a job that has begun stands still, because all of a host's computers have paused or gone."""
+        has_steps_left = phase.label == TRAINING and self._done < self.steps
+        trainers = count_trainers(self.computers, takes_tabs=self.takes_tabs)
+        return has_steps_left and bool(self.computers) and not trainers

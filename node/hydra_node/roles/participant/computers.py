@@ -1,0 +1,97 @@
+"""Which computers of a hosted network are ready, training, paused or away, and why.
+
+A connection does not tell whether a laptop will train: one that runs on its battery stays connected all day. So each
+trainer describes itself to the host every few seconds, and the host's page does so for the tabs that people lend it.
+A report is only a member's word. It is shown to sponsors, and decides nothing about work or pay.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from hydra_node.chain.rpc import greeting
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.errors import HydraError
+
+REPORT_SECONDS = 3.0
+MAX_TEXT_LENGTH = 160
+MAX_CORES = 1024
+MAX_NAMED = 6  # in one line, which must stay readable for a whole class
+
+log = logging.getLogger(__name__)
+
+
+class ComputerState(StrEnum):
+    """Whether a computer can train now."""
+
+    READY = auto()
+    TRAINING = auto()
+    PAUSED = auto()
+    AWAY = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Computer:
+    """A member's computer on a hosted network, or a browser tab that a person lends to the host's page.
+
+    Attributes:
+        name: What the host calls the member or the person. Only the host's owner learns the names of people.
+        is_tab: Whether it is a person's browser tab.
+        state: "ready", "training", "paused" or "away". A computer that still prepares for a job is ready.
+        reason: A short phrase such as "on battery", or "" if there is nothing to add. The member can choose this text.
+        cores: The number of threads with which it would compute, or 0 if it has never said so.
+    """
+
+    name: Annotated[str, Meta(max_length=MAX_TEXT_LENGTH)]
+    is_tab: bool
+    state: ComputerState
+    reason: Annotated[str, Meta(max_length=MAX_TEXT_LENGTH)]
+    cores: Annotated[int, Meta(ge=0, le=MAX_CORES)]
+
+    def __str__(self) -> str:
+        subject = f"{self.name}'s tab" if self.is_tab else self.name
+        return f"{subject} is {self.state} ({self.reason})" if self.reason else f"{subject} is {self.state}"
+
+
+def fetch_computers(rpc: Rpc) -> list[Computer]:
+    """Ask the host for the network's computers. Without a host, or for a member who may not sponsor, there are none."""
+    if rpc.host_key is None:
+        return []
+    try:
+        return msgspec.convert(rpc.request(greeting.COMPUTERS), list[Computer])
+    except msgspec.ValidationError:
+        raise HydraError("the host has sent an invalid list of computers", remedy="tell the host") from None
+
+
+async def keep_host_informed(url: str, describe: Callable[[], Sequence[Computer]]) -> None:
+    """Send the host at `url` what `describe` returns, until canceled. On a network without a host, do nothing."""
+    # The trainer's own connection waits out an outage, after which it would deliver a report that is hours old.
+    rpc = Rpc(url, retry_timeout=0)
+    while rpc.host_key is not None:
+        try:
+            for computer in describe():
+                await asyncio.to_thread(rpc.request, greeting.REPORT, msgspec.to_builtins(computer))
+        except HydraError as error:  # the trainer meets the same outage, and tells its owner
+            log.debug("the host has not taken a report: %s", error)
+        await asyncio.sleep(REPORT_SECONDS)
+
+
+def count_trainers(computers: Sequence[Computer], *, takes_tabs: bool) -> int:
+    """Count the trainers that a job could have now. If the job `takes_tabs`, all tabs together are one trainer."""
+    able = [each for each in computers if each.state in (ComputerState.READY, ComputerState.TRAINING)]
+    members = [each for each in able if not each.is_tab]
+    has_tabs = takes_tabs and len(members) < len(able)
+    return len(members) + has_tabs
+
+
+def describe_computers(computers: Sequence[Computer]) -> str:
+    """Return a line such as "Ann is paused (on battery); Bob is away", with those who are away at its end."""
+    ordered = sorted(computers, key=lambda each: each.state is ComputerState.AWAY)
+    text = "; ".join(map(str, ordered[:MAX_NAMED]))
+    return f"{text}; and {len(ordered) - MAX_NAMED} more" if len(ordered) > MAX_NAMED else text
