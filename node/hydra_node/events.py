@@ -13,13 +13,18 @@ A field's suffix gives its unit: `_wei` is the token's smallest unit, and `_at` 
 
 import json
 import re
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
 from enum import StrEnum, auto
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from hydra_node.errors import printable
+
+T = TypeVar("T")
+COUNT_SECONDS = 3.0
 
 
 def _snake_case(class_name: str) -> str:
@@ -177,7 +182,29 @@ class Note(Event, frozen=True):
 
 
 class Busy(Event, frozen=True):
-    """A slow stage has begun, which lasts until the next event. A terminal shows a spinner for it."""
+    """A slow stage has begun or advanced. It lasts until the next event that is neither a `Note` nor `Planning`.
+
+    A count follows a colon, as in "testing the model: 120 of 900 rows". An empty message only ends the last stage.
+    """
+
+
+current_listener = ContextVar[Listener]("current_listener", default=lambda _event: None)
+"""The listener of the operation that the calling code is part of. A loop deep inside a library needs no parameter."""
+
+
+def begin_stage(message: str) -> None:
+    """Report a `Busy` event from code that has no listener at hand. Outside an operation, this does nothing."""
+    current_listener.get()(Busy(message))
+
+
+def counted(items: Iterable[T], total: int, stage: str, unit: str = "rows") -> Iterator[T]:
+    """Yield `total` items, and report how many of them are done, at the start and then every few seconds."""
+    due_at = 0.0
+    for done, item in enumerate(items):
+        if time.monotonic() >= due_at:
+            due_at = time.monotonic() + COUNT_SECONDS
+            begin_stage(f"{stage}: {done:,} of {total:,} {unit}")
+        yield item
 
 
 def show(event: Event) -> None:

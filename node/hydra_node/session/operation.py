@@ -11,7 +11,7 @@ from concurrent.futures import CancelledError
 from typing import Any, Generic, Self, TypeVar
 
 from hydra_node.chain.tx.transactions import is_abandoned
-from hydra_node.events import Event, Listener
+from hydra_node.events import Event, Listener, current_listener
 from hydra_node.p2p import tasks
 from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
 from hydra_node.system.spelling import api_function
@@ -113,6 +113,7 @@ class Operation(Generic[T]):
     async def _run(self, work: Work[T]) -> None:
         # A thread cannot be canceled. In a notebook, it would go on from an approval to a payment after Ctrl-C.
         is_abandoned.set(lambda: self._task is not None and self._task.cancelled())
+        current_listener.set(self._report)
         task = asyncio.create_task(work(self._report))
         with self._changed:
             self._task = task

@@ -22,7 +22,7 @@ from hydra_node.chain.wallet.keystore import Wallet, WalletEntry, WalletNotFound
 from hydra_node.chain.wallet.password import Password, read_password
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
-from hydra_node.events import Listener, Note
+from hydra_node.events import Busy, Listener, Note
 from hydra_node.session.config import Config
 from hydra_node.session.operation import Operation, Work
 from hydra_node.session.registry import ProcessRecord
@@ -169,6 +169,7 @@ class Session:
     def password(self, *, is_new: bool = False) -> Password:
         """Return the wallet's password, which is read once. A prompt asks twice if it `is_new`."""
         if self.given_password is None:
+            self.report(Busy(""))  # or a spinner would overwrite the prompt
             prompt = "New wallet password: " if is_new else "Wallet password: "
             self.given_password = read_password(self.config.password_file, prompt=prompt, confirm=is_new)
         return self.given_password

@@ -86,7 +86,7 @@ def test_lists_are_initially_empty(hydra: Command) -> None:
 def assert_error(done: Any, *words: str) -> None:
     """Assert exit status 2, one line on stderr that contains all `words`, and at most a data summary on stdout."""
     assert done.returncode == 2, (done.returncode, done.stdout, done.stderr)
-    lines = [line for line in done.stderr.splitlines() if line.strip()]
+    lines = [line for line in done.stderr.splitlines() if line.strip() and not line.endswith(" so far)")]
     assert len(lines) == 1, done.stderr
     for word in words:
         assert word in lines[0], lines[0]

@@ -8,8 +8,11 @@ import contextlib
 import json
 import re
 import sys
+import threading
+import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Annotated, Any
 
 import typer
@@ -21,13 +24,57 @@ from rich.table import Table
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError, printable
-from hydra_node.events import Busy, Event, Note
+from hydra_node.events import Busy, Event, Note, Planning
 from hydra_node.system.options import Flag, Options
 from hydra_node.system.terminal import can_prompt
 
-_spinner = contextlib.ExitStack()  # a process has one terminal
+QUIET_SECONDS = 5.0
+"""How long a stage may be silent in a pipe or a file. Each further gap is twice as long, up to `MAX_GAP_SECONDS`."""
+MAX_GAP_SECONDS = 300.0
 _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
+
+
+@dataclass
+class _Stage:
+    """Shows the latest `Busy` event and its duration on stderr: beside a spinner in a terminal, and otherwise in lines.
+
+    Both come from another thread, so they go on while the command computes or waits.
+    """
+
+    message: str = ""
+    _began_at: float = 0.0
+    _shown: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+
+    def show(self, message: str) -> None:
+        """Replace the message. An empty one ends the display."""
+        if message.partition(":")[0] != self.message.partition(":")[0]:  # a new count continues the same stage
+            self._began_at = time.monotonic()
+        was_shown = bool(self.message)
+        self.message = message
+        if not message:
+            self._shown.close()
+        elif not was_shown and sys.stderr.isatty():
+            self._shown.enter_context(Console(stderr=True).status(self))
+        elif not was_shown:
+            ended = threading.Event()
+            self._shown.callback(ended.set)
+            threading.Thread(target=self._remind, args=(ended,), daemon=True).start()
+
+    def _remind(self, ended: threading.Event) -> None:
+        gap = QUIET_SECONDS
+        while not ended.wait(gap):
+            typer.echo(str(self), err=True)
+            gap = min(2 * gap, MAX_GAP_SECONDS)
+
+    def __str__(self) -> str:
+        return f"{self.message} ({timedelta(seconds=round(time.monotonic() - self._began_at))} so far)"
+
+    def __rich__(self) -> str:
+        return escape(str(self))
+
+
+_stage = _Stage()  # a process has one terminal
 
 
 @dataclass(frozen=True)
@@ -40,17 +87,20 @@ class Output(Options):
     """Skip confirmation prompts."""
 
     def report(self, event: Event) -> None:
-        """Print one of the client's events. `Busy` is only a spinner on stderr, if that is a terminal."""
-        stop_spinner()
+        """Print one of the client's events. `Busy` goes to stderr, and into a pipe only if it lasts a while."""
         if isinstance(event, Busy):
-            if sys.stderr.isatty():
-                _spinner.enter_context(Console(stderr=True).status(escape(str(event))))
-        elif isinstance(event, Note):
+            _stage.show(str(event))
+            return
+        interrupted = _stage.message
+        stop_spinner()
+        if isinstance(event, Note):
             typer.echo(str(event), err=self.as_json)
         elif self.as_json:
             _write_line(event.to_json())
         elif event.message:
             typer.echo(str(event))
+        if isinstance(event, Note | Planning):  # a remark on the way is often followed by the longest silence
+            _stage.show(interrupted)
 
     def event(self, kind: str, text: str = "", **fields: Any) -> None:
         """Print a command's own result: `text` in text mode, `kind` and `fields` in JSON mode."""
@@ -157,4 +207,4 @@ def format_value(name: str, value: Any, currency: Currency) -> str:
 
 def stop_spinner() -> None:
     """Remove the line that shows a `Busy` event, if there is one."""
-    _spinner.close()
+    _stage.show("")

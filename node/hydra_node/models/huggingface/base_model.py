@@ -19,6 +19,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.pretrained import library_errors, parse_config, skeleton
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.events import begin_stage
 from hydra_node.models.huggingface import heads, token_rows
 from hydra_node.models.options import ANOTHER_MODEL, Note
 from hydra_node.models.recipe import UNROUNDED_FOLDER, WEIGHTS_FILE, FloatType, Task, TransformersRecipe
@@ -55,6 +56,7 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
     else:
         name, _, revision = source.partition("@")
         note(f"fetching {source} from the Hugging Face Hub")
+        begin_stage(f"downloading {source}")
         folder = _download(name, revision, ["config.json"])
         if (folder / "config.json").is_file():
             read_config(folder)  # which may refuse the model, and spare the sponsor gigabytes of weights
@@ -196,6 +198,7 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     Raises:
         UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
     """
+    begin_stage("loading the model")
     config = read_config(folder)
     head = heads.plan_head(config, task, labels)
     _check_direction(config, task)

@@ -1,7 +1,6 @@
 """The draft of a job that trains a transformers model."""
 
 import pkgutil
-import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -17,6 +16,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import HydraError
+from hydra_node.events import counted
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
 from hydra_node.models.balancing import find_groups
@@ -28,7 +28,7 @@ from hydra_node.models.huggingface.speech_sizes import compare_sizes
 from hydra_node.models.huggingface.tasks import target_slots
 from hydra_node.models.huggingface.tasks.base import Preprocessor
 from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
-from hydra_node.models.huggingface.warm_start import PROGRESS_SECONDS, warm_start
+from hydra_node.models.huggingface.warm_start import warm_start
 from hydra_node.models.hyperparameters import (
     finetuning_defaults,
     pretraining_defaults,
@@ -120,7 +120,7 @@ def draft(
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    check_round_trip(files, preprocessor, list(_read_rows(data, rows[:CHECKED_ROWS], note)))
+    check_round_trip(files, preprocessor, list(_read_rows(data, rows[:CHECKED_ROWS])))
     dtype = base_model.checkpoint_dtype(base_model.weights_folder(folder))
     recipe = TransformersRecipe(
         task,
@@ -224,7 +224,7 @@ def _encode_rows(
     left_out = preprocessor.left_out
     is_empty = True
     readability = ReadabilityCheck(preprocessor.processor, data.used_columns())
-    for index, row in _read_rows(data, chosen, preprocessor.note):
+    for index, row in counted(_read_rows(data, chosen), len(chosen), "preparing the data for the model"):
         try:
             with pretrained.library_errors("preprocess it"):
                 samples = list(preprocessor.encode(row))
@@ -263,12 +263,7 @@ def _choose_training_rows(available: Indices, count: int, options: TrainingOptio
     return available[Sampler(options.seed, len(available)).permute(np.arange(count))]
 
 
-def _read_rows(data: sharded.DatasetReader, chosen: Indices, note: Note) -> Iterator[tuple[int, Row]]:
-    count = len(chosen)
-    reported = time.monotonic()
-    for start in range(0, count, _READ_ROWS):
+def _read_rows(data: sharded.DatasetReader, chosen: Indices) -> Iterator[tuple[int, Row]]:
+    for start in range(0, len(chosen), _READ_ROWS):
         indices = chosen[start : start + _READ_ROWS].tolist()
         yield from zip(indices, data.take(indices), strict=True)
-        if time.monotonic() > reported + PROGRESS_SECONDS:
-            note(f"preprocessed {start:,} of {count:,} rows")
-            reported = time.monotonic()

@@ -109,6 +109,7 @@ def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: boo
     if is_entering:
         wanted["wallet"] = session.wallet_name  # or the next command would sign here with the former default wallet
     _check_settings(session, wanted, replace=replace)
+    session.report(Busy("checking the network's contracts"))
     chain = open_endpoint(url, deployment, session.accounts_folder)
     verify(chain, deployment)
     if is_entering and session.has_wallet:
@@ -130,6 +131,7 @@ def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, repla
     is_same_host = hosted.key_in(settings.saved(session.config.home).get("rpc", "")) == offered.host_key
     check_can_join_host(session, replace=replace or is_same_host)
     name = membership.choose_name(name)
+    session.report(Busy("looking for the host"))
     offered = membership.find_host(offered)
     if not is_same_host:
         session.note(membership.TRUST)

@@ -159,10 +159,16 @@ class TrainingSession:
         """Wait for a first seat, and then fetch and try the job. Return early if this trainer may not train."""
         monitor = self._monitor
         await monitor.until(lambda: monitor.client.address in monitor.enrollment.seated_in or not self.may_train)
-        if self.may_train:
-            self._loaded_under = self._options.worker
-            self.samples_per_s = await finder.try_out(self._job, self._sandbox, is_new=True)
-            self.needs_seat = False
+        if not self.may_train:
+            return
+        self._loaded_under = self._options.worker
+        trying = finder.try_out(self._job, self._sandbox, is_new=True)
+        speed: float | None = await race(trying, monitor.until(lambda: not self.may_train))
+        if speed is None:
+            self.unload()  # the thread of the canceled trial computes until its sandbox ends
+            return
+        self.samples_per_s = speed
+        self.needs_seat = False
 
     @contextlib.asynccontextmanager
     async def loaded(self, worker: WorkerOptions) -> AsyncIterator[None]:

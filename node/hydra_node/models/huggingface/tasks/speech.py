@@ -15,6 +15,7 @@ from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import Row, with_role
+from hydra_node.events import counted
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
 from hydra_node.models.huggingface.tasks import speech_windows, whisper
 from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor, required
@@ -65,7 +66,7 @@ class Transcription(Preprocessor):
 
         clips = [
             (len(required(row, self._recording)) / audio.SAMPLE_RATE, self._tokenize(row))
-            for row in data.read(np.sort(rows))
+            for row in counted(data.read(np.sort(rows)), len(rows), "measuring the recordings", "clips")
         ]
         # If no row is usable, `encode` finds that out and says why.
         seconds, tokens = zip(*[each for each in clips if not self._reason_to_skip(each[1])] or clips, strict=True)

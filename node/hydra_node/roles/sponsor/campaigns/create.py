@@ -15,7 +15,7 @@ from hydra_node.datasets.audio import SAMPLE_RATE
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Listener, Notice, Topic
+from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.access import describe_readers, has_private_reference
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
@@ -66,6 +66,7 @@ _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
+    session.report(Busy("reading the examples and prompts"))
     source, identity = names.resolve_with_identity(session, request.reference)
     view, examples, lineage = _read_reference(session, request, source)
     prompts = None
@@ -99,6 +100,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
+    session.report(Busy("fetching the models that check contributions"))
     languages, models = reference.plan_checks(session.note, view, examples, request)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
@@ -137,6 +139,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             await follow(session, host, report, number, wait=wait)
         return number
 
+    session.report(Busy("waiting for the campaign to be opened"))
     return session.run(open_and_follow)
 
 

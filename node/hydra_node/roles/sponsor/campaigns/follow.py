@@ -13,7 +13,7 @@ from hydra_node.chain.rpc import greeting
 from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_reference
 from hydra_node.errors import HydraError
-from hydra_node.events import Listener, Note, Notice, Topic
+from hydra_node.events import Busy, Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.access import require_reader
@@ -115,6 +115,7 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
 
     Raises the errors of `_receive`, and CampaignFailedError if nothing is accepted, or the review keeps nothing.
     """
+    report(Busy(f"waiting for campaign {campaign} to close and to be scored"))
     await lifecycle.wait_for(client, campaign, lambda job: job.ended_at, "its end")
     return await _build(client, host, campaign, config, report)
 
@@ -169,6 +170,7 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
             resumes the download.
         HydraError: The moderation model is unavailable. The data is stored nonetheless.
     """
+    report(Busy(f"fetching the data of campaign {campaign}"))
     await require_reader(host, client, campaign)
     has_ended = lifecycle.job_state(client.history, campaign).ended_at
     result = final_result(client.history, campaign) if has_ended else None

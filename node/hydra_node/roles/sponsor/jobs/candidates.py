@@ -20,6 +20,7 @@ from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric
 from hydra_node.evaluation.results import Assessment
+from hydra_node.events import begin_stage, counted
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.free_model import FREE_MODEL_FILE, FreeMethod
@@ -167,10 +168,12 @@ class Candidates:
         from hydra_node.evaluation.predictions import metric_of, predict  # imports torch
 
         data = sharded.open_dataset(self.ipfs, Cid.parse(validation.dataset))
-        trained = predict(self.trained_folder, recipe, data.read(validation.rows), generations=EXAMPLES)
+        rows = counted(data.read(validation.rows), len(validation.rows), "testing the trained model")
+        trained = predict(self.trained_folder, recipe, rows, generations=EXAMPLES)
         reference = list(validation.baseline_predictions)
         if not validation.baseline:
-            reference = predict(self.baseline_folder, recipe, data.read(validation.rows), generations=EXAMPLES)
+            rows = counted(data.read(validation.rows), len(validation.rows), "testing the untrained model")
+            reference = predict(self.baseline_folder, recipe, rows, generations=EXAMPLES)
         further = []
         truths = {each.truth for each in trained if each.size}
         if metric_of(recipe) is Metric.ACCURACY and len(truths) == 1:
@@ -182,6 +185,7 @@ class Candidates:
 
     def _save(self, name: str, parameters: Vector | None) -> Path:
         """Create a folder with the job's recipe and, if there are `parameters`, the job's model with those."""
+        begin_stage(f"building the {name} model")
         folder = self.scratch / name
         filesystem.discard(folder)  # an earlier attempt may have failed
         folder.mkdir()

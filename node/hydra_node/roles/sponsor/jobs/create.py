@@ -64,6 +64,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     # Naming the same trainers in another order or spelling must not escrow a second reward.
     request = replace(request, trainers=inputs.trainers)
     chain = session.signer
+    session.report(Busy("looking for an equal job"))  # which reads all of the data
     delivery = ModelDelivery(session, out, has_new_test=inputs.holdout is not None) if wait else None
 
     with temporary_store() as store:

@@ -17,7 +17,7 @@ from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.curve import CurvePoint
 from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
-from hydra_node.events import Listener, Note, Notice, Progress, Topic
+from hydra_node.events import Busy, Listener, Note, Notice, Progress, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background
@@ -67,6 +67,7 @@ def open_job(
 
 async def resume(session: Session, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
     """Start the sponsor's node and `follow` a job that is already open."""
+    report(Busy(f"looking up job {number}"))
     async with WalletNode(session).shared(session.signer) as host:
         await follow(session, host, report, number, delivery)
 
@@ -112,6 +113,7 @@ async def _store_model(
     client: ChainClient, ipfs: IpfsClient, number: int, report: Listener, *, is_exported: bool
 ) -> bool:
     """Pin the model that an ended job has published, and return whether that has succeeded."""
+    report(Busy("waiting for the model"))
     try:
         cid = await pin_model(client, ipfs, number)
     except HydraError as error:

@@ -128,6 +128,7 @@ def plan(
         report(Planning(text))
 
     # 1. Load the model, turn the data into its samples, and choose the batch size, steps and learning rate.
+    report(Busy("reading the data"))
     options = request.training
     if isinstance(request.model, str | Path):
         reading = options.for_reading(replace(request.columns, keep_unused=False, keep_speakers=True))
@@ -140,6 +141,7 @@ def plan(
         if inputs.holdout:
             sources = inputs.sources.values()
             evaluating.check(ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
+        report(Busy("preparing the model and its samples"))
         from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
         draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=request.model == AUTO_MODEL)
@@ -181,6 +183,7 @@ def plan(
         train, validation = samples.split(program.spec)
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
+        report(Busy("timing the model on this computer"))
         speed = profiler.measure(model, train)
 
         # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed.
