@@ -79,8 +79,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
         wei(options.storage_fee),
         wei(options.max_bond),
     )
-    if shortfall := confinement.shortfall(Reach.of(device)):
-        session.note(f"warning: {shortfall}")
+    confinement.warn_of_shortfall(session.note, Reach.of(device))
     total = confirm_stake(session, chain, Role.VALIDATOR, options.stake)
 
     async def work(report: Listener) -> None:

@@ -36,8 +36,7 @@ def start_training(
     """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
     home = session.config.home
     LimitSource(home).read()  # an invalid limit is reported here, and not in a log
-    if shortfall := confinement.shortfall():
-        session.note(f"warning: {shortfall}")
+    confinement.warn_of_shortfall(session.note)
     former_rpc = session.config.rpc
     if link:
         # A hosted network's key derives from the wallet, so joining unlocks it.

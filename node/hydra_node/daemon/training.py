@@ -35,6 +35,7 @@ from hydra_node.session.registry import Registration
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
 from hydra_node.system.options import options_of
+from hydra_node.system.sandbox import confinement
 
 PROGRESS_SECONDS = 5.0
 TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT * 1e6)
@@ -58,6 +59,7 @@ def start(
     _require_one_process()
     if options.follow and options.job_id:
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
+    confinement.warn_of_shortfall(session.note, confinement.Reach.of(options.worker.device))
     client = session.connect(signing=True, daemon=True)
     if options.job_id is not None:
         require_job(client, options.job_id, Kind.TRAINING)

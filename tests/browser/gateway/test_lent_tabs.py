@@ -58,7 +58,8 @@ def test_a_tab_trains_a_whisper_job_and_its_person_is_credited(tmp_path: Path) -
         print(plan.message)
         assert "laptops' browser tabs" in plan.message and "LoRA rank 16" in plan.message
         assert plan.spec["global_batch"] == 16
-        assert not [each for each in told if isinstance(each, Notice) and each.topic is Topic.UNSERVED]
+        [warning] = [each for each in told if isinstance(each, Notice) and each.topic is Topic.UNSERVED]
+        assert "browser tab" in warning.message
 
         laptop = browser.new_context(ignore_https_errors=True)
         laptop.set_default_timeout(TRAINING_MS)
@@ -79,6 +80,7 @@ def test_a_tab_trains_a_whisper_job_and_its_person_is_credited(tmp_path: Path) -
         hide(page)
         expect(page.locator("#compute-limit")).to_have_value("Infinity")
         expect(page.locator("#compute-credited")).to_contain_text(re.compile(r"\d\d samples"), timeout=TRAINING_MS)
+        assert [each.name for each in organizer.computers() if each.is_tab and each.cores] == ["Ann"]
         assert page.evaluate("crossOriginIsolated"), "only an isolated page can use several cores"
         assert not WORDS_OF_A_CHAIN.search(page.locator("#compute").inner_text())
         assert any("/compute/socket/" in url for url in urls) and not any(ann.secret in url for url in urls)

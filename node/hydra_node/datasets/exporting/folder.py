@@ -64,9 +64,8 @@ def _write_recordings(data: DatasetReader, rows: Sequence[int], folder: Path, pr
     with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(["file_name", *(defuse_formula(column.name) for column in cells), *provenance])
-        for index, row in zip(
-            rows, counted(data.read(rows), len(rows), f"writing {folder.name}", "clips"), strict=True
-        ):
+        clips = counted(data.read(rows), len(rows), f"writing the folder {folder.name}", "clips")
+        for index, row in zip(rows, clips, strict=True):
             name = f"{index // _FILES_PER_FOLDER:03}/{index:06}.wav"
             (folder / name).parent.mkdir(exist_ok=True)
             (folder / name).write_bytes(audio.encode(row[recording.name]))

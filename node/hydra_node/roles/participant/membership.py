@@ -32,7 +32,7 @@ The host controls this network completely, and its tokens are only credits, what
 - read all data and models on it, and see your name, your IP address and when you are online
 - see whether this computer trains or why it pauses, and show that to members who may open jobs
 - change any balance or result, and remove you
-- send this computer jobs, which run in a sandbox, if you volunteer it
+- send this computer jobs if you volunteer it. Only Linux can keep a job away from your files
 It cannot touch what your wallet holds elsewhere. Other members see your IP address and all models.
 What you submit also reaches the campaign's sponsor, confirmed people, and members who train a model on it."""
 

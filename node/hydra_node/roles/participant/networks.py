@@ -27,6 +27,7 @@ from hydra_node.roles.participant.join_link import InvitationLink, JoinLink, par
 from hydra_node.session import config as settings
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
+from hydra_node.system.sandbox import confinement
 
 DEPLOY_TIMEOUT = 900.0
 """Generous, because a public chain may spread the transactions over several blocks."""
@@ -75,6 +76,7 @@ def invite(session: Session) -> str:
 
 
 def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> NetworkJoined:
+    confinement.warn_of_shortfall(session.note)
     client = adopt(session, link, rpc, replace=replace, name=name)
     joined = _describe_funds(client, session.wallet_name, session.address)
     session.report(joined)

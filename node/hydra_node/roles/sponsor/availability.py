@@ -126,7 +126,7 @@ def _warn_of_absent_computers(session: Session, demand: Demand) -> None:
     """Say who is paused or away, if a hosted network has too few trainers now. Its host always has a validator."""
     computers = fetch_computers(session.reader.rpc)
     if computers and count_trainers(computers, takes_tabs=demand.takes_tabs) < demand.trainers:
-        needed = pluralize(demand.trainers, "computer")
+        needed = pluralize(demand.trainers, "computer") + (", or a person's browser tab" if demand.takes_tabs else "")
         text = f"warning: the job will wait until it has {needed}: {describe_computers(computers)}"
         session.report(Notice(text, Topic.UNSERVED))
 

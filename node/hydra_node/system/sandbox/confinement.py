@@ -84,7 +84,10 @@ def shortfall(reach: Reach = Reach.CPU) -> str:
     """Return a warning that says what a sandbox is not kept from on this system, or "" if it is fully confined."""
     exploit = "a job that exploits a flaw in a library could"
     if not _is_linux():
-        return f"jobs are confined only on Linux, so {exploit} read your files and your wallet; keep little in it"
+        return (
+            f"jobs are not confined on Windows and macOS, so {exploit} read or change your files, including Hydra's"
+            " keys; lend this computer only to people whom you trust"
+        )
     if not landlock.version():
         return (
             f"jobs are not confined without Landlock, so {exploit} read your files and your wallet;"
@@ -101,6 +104,12 @@ def shortfall(reach: Reach = Reach.CPU) -> str:
             " escape the limits on time and memory; the device cpu allows neither"
         )
     return ""
+
+
+def warn_of_shortfall(note: Callable[[str], None], reach: Reach = Reach.CPU) -> None:
+    """Pass any `shortfall` to `note`. Call this before a computer's owner is asked to agree to run jobs."""
+    if text := shortfall(reach):
+        note(f"warning: {text}")
 
 
 def inherited_environment() -> dict[str, str]:

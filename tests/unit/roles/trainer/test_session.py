@@ -1,5 +1,6 @@
 """A session's journal, and its wait for a certificate before it exits."""
 
+import asyncio
 import errno
 from collections.abc import Iterator
 from functools import partial
@@ -41,6 +42,24 @@ def session(tmp_path: Path) -> TrainingSession:
     )
     session._part = sessions._Participation(BEGUN)
     return session
+
+
+async def test_a_pause_interrupts_the_preparation_of_a_job(
+    session: TrainingSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    paused = asyncio.Event()
+
+    async def try_out_for_ever(*_: object, **__: object) -> None:
+        paused.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(TrainingSession, "may_train", property(lambda _: not paused.is_set()))
+    monkeypatch.setattr(session._monitor, "next_poll", paused.wait)
+    session._monitor.enrollment = MagicMock(seated_in={session._monitor.client.address})
+    session.needs_seat = True
+    sandbox = session._sandbox
+    await asyncio.wait_for(session.try_out_once_seated(MagicMock(try_out=try_out_for_ever)), 30)
+    assert sandbox.is_closed and session.needs_seat
 
 
 @pytest.fixture

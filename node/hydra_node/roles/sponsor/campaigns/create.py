@@ -63,7 +63,7 @@ _ITEMS_PER_CREDIT = 4  # so that the credits with which a member joins pay for f
 _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 
 
-def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
+def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:  # noqa: PLR0915  one story
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
     session.report(Busy("reading the examples and prompts"))

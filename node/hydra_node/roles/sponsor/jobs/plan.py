@@ -94,7 +94,7 @@ class JobPlan(NamedTuple):
 
 
 @collecting_rarely()
-def plan(
+def plan(  # noqa: PLR0915  one story, which names each of its stages
     request: JobRequest,
     inputs: JobInputs,
     ipfs: IpfsClient,
