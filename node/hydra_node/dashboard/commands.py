@@ -53,6 +53,13 @@ def run(command: Command, client: Client, network: HostedNetwork) -> dict[str, A
             client.volunteer.resume()
         case CommandKind.CANCEL:
             _cancel(client, command.number)
+        case _:
+            return _manage_group(command, network)
+    return {}
+
+
+def _manage_group(command: Command, network: HostedNetwork) -> dict[str, Any]:
+    match command.kind:
         case CommandKind.INVITE:
             network.invite(people=command.number)
         case CommandKind.CLOSE_INVITATION:

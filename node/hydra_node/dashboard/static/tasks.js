@@ -7,9 +7,9 @@ import { capitalized, since } from "./format.js";
 /**
  * Create a button that runs an asynchronous `act`, and shows that it is busy meanwhile. A failure opens a dialog.
  *
- * @param {{question?: string, kind?: string, label?: string}} options A `question` is asked first.
+ * A `question` is asked first. `kind` is the button's class, and `label` its name for screen readers.
  */
-export function button(id, text, act, { question, kind, label } = {}) {
+export function button(id, text, act, { question = null, kind = null, label = null } = {}) {
   const click = async ({ currentTarget: pressed }) => {
     if (pressed.ariaBusy || (question && !confirm(question))) return;
     pressed.ariaBusy = "true"; // a disabled button would lose the keyboard's focus

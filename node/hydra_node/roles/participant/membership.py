@@ -31,8 +31,9 @@ WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is fu
 TRUST = """\
 The host controls this network completely. Its credits record who gave what, and are not money. The host can:
 - read all data and models on it, and see your name, your IP address and when you are online
+- see whether this computer trains or why it pauses, and show that to members who may open jobs
 - change any credit or result, and remove you
-- send this computer jobs to train, if you volunteer it
+- send this computer jobs if you volunteer it. Only Linux can keep a job away from your files
 Other members see your IP address and all models.
 What you submit also reaches the campaign's sponsor, confirmed people, and members who train a model on it."""
 

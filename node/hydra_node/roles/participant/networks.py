@@ -28,6 +28,7 @@ from hydra_node.roles.participant.join_link import InvitationLink, JoinLink, par
 from hydra_node.session import config as settings
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
+from hydra_node.system.sandbox import confinement
 
 DEPLOY_TIMEOUT = 900.0
 """Generous, because a public chain may spread the transactions over several blocks."""
@@ -76,6 +77,7 @@ def invite(session: Session) -> str:
 
 
 def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> NetworkJoined:
+    confinement.warn_of_shortfall(session.note)
     client = adopt(session, link, rpc, replace=replace, name=name)
     joined = _describe_funds(client, session.wallet_name, session.address)
     session.report(joined)
@@ -111,6 +113,7 @@ def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: boo
     if is_entering:
         wanted["wallet"] = session.wallet_name  # or the next command would sign here with the former default wallet
     _check_settings(session, wanted, replace=replace)
+    session.report(Busy("checking the network's contracts"))
     chain = open_endpoint(url, deployment, session.accounts_folder)
     verify(chain, deployment)
     if is_entering and session.has_wallet:
@@ -133,6 +136,7 @@ def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, repla
     is_same_host = hosted.key_in(settings.saved(session.config.home).get("rpc", "")) == offered.host_key
     check_can_join_host(session, replace=replace or is_same_host)
     name = membership.choose_name(name)
+    session.report(Busy("looking for the host"))
     offered = membership.find_host(offered)
     if not is_same_host:
         session.note(membership.TRUST)

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import statistics
+import time
 from collections.abc import Sequence
 from functools import lru_cache, partial
 
@@ -16,7 +17,7 @@ from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.curve import CurvePoint
 from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
-from hydra_node.events import Listener, Note, Notice, Progress, Topic
+from hydra_node.events import Busy, Listener, Note, Notice, Progress, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background
@@ -25,6 +26,7 @@ from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import pin_model, publish_inputs
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.terms import Offer, check_training
+from hydra_node.roles.participant.computers import REPORT_SECONDS, fetch_computers
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.sponsor.escrow import collect_refund, describe_notice, resumable, serve_inputs
@@ -65,6 +67,7 @@ def open_job(
 
 async def resume(session: Session, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
     """Start the sponsor's node and `follow` a job that is already open."""
+    report(Busy(f"looking up job {number}"))
     async with WalletNode(session).shared(session.signer) as host:
         await follow(session, host, report, number, delivery)
 
@@ -110,6 +113,7 @@ async def _store_model(
     client: ChainClient, ipfs: IpfsClient, number: int, report: Listener, *, is_exported: bool
 ) -> bool:
     """Pin the model that an ended job has published, and return whether that has succeeded."""
+    report(Busy("waiting for the model"))
     try:
         cid = await pin_model(client, ipfs, number)
     except HydraError as error:
@@ -150,18 +154,21 @@ async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: 
 
 
 async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, report: Listener) -> None:
-    """Report each change of a training job's phase and of its certified steps, until it has ended."""
+    """Report each change of a training job's phase, its certified steps and whom it waits for, until it has ended."""
     spec = await fetch_spec(client, ipfs, job)
     name = display_name(Kind.TRAINING, job, job_title(spec) if spec else "")
     terms = lifecycle.training_terms(client.history, job)
     progress = JobProgress(terms.steps, takes_tabs=bool(spec and spec.browsers and client.rpc.host_key))
     pay_at: int | None = None
     seen = 0
+    asked_at = 0.0
     shown = ""
     loss_of = lru_cache(maxsize=1)(partial(_training_loss, ipfs))
 
     def news(state: Job) -> bool:
-        return bool(state.ended_at) or client.history.changes != seen
+        # A computer that pauses or returns changes nothing on the chain.
+        is_outdated = bool(progress.computers) and time.monotonic() > asked_at + REPORT_SECONDS
+        return bool(state.ended_at) or client.history.changes != seen or is_outdated
 
     while not lifecycle.job_state(client.history, job).ended_at:
         seen = client.history.changes
@@ -176,6 +183,8 @@ async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, repo
             pay_at = proposed.appeal_end
         certifications = head_of(client.history, job).certifications
         loss = await asyncio.to_thread(loss_of, certifications[-1]) if certifications else None
+        progress.computers = await asyncio.to_thread(fetch_computers, client.rpc)
+        asked_at = time.monotonic()
         text = progress.describe(phase, pay_at, loss)
         if text != shown:
             report(Progress(f"{name}: {text}", job=job, steps=steps, loss=loss))
