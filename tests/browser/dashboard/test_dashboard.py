@@ -29,7 +29,7 @@ from tests.support.validator.validators import HYDRA, PASSWORD, World, quiet, ru
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 TIMEOUT_MS = 90_000
-PAGES = {"overview": "Overview", "machine": "This machine"}
+PAGES = {"overview": "Overview", "machine": "This computer"}
 
 
 @dataclass
@@ -102,19 +102,14 @@ def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -
         page.set_viewport_size({"width": width, "height": 800})
         for name, title in PAGES.items():
             page.get_by_role("link", name=title, exact=True).click()
-            page.locator(f"#{name}").wait_for()
+            page.locator(f"#{name}-page").wait_for()
             page.screenshot(path=SCREENSHOTS / f"{name}-{width}-{scheme}.png", full_page=True)
             assert (name, width, accessibility_issues(page)) == (name, width, [])
-    page.context.clear_cookies()
-    page.goto(scene.url.partition("/login")[0])
-    page.get_by_label("Password").wait_for()
-    page.evaluate(axe)
-    for width in (360, 1200):
-        page.set_viewport_size({"width": width, "height": 800})
-        assert ("login", width, accessibility_issues(page)) == ("login", width, [])
-    page.get_by_label("Password").fill(scene.url.partition("secret=")[2])
-    page.get_by_role("button", name="Sign in").click()
-    expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+    page.evaluate("localStorage.clear()")
+    page.get_by_role("heading", name="no longer connected").wait_for()
+    assert accessibility_issues(page) == []
+    page.goto(scene.url)
+    expect(page.get_by_role("heading", name="no longer connected")).to_be_hidden(timeout=TIMEOUT_MS)
 
 
 def test_pause_this_machine_from_its_page(scene: Scene) -> None:
@@ -122,7 +117,7 @@ def test_pause_this_machine_from_its_page(scene: Scene) -> None:
     network = {"rpc": world.chain.rpc_url, "deployment": world.folder / "deployment.json"}
     client = Client(Config(home=world.folder / "visitor", **network), password=PASSWORD)
     page = scene.open()
-    page.get_by_role("link", name="This machine").click()
+    page.get_by_role("link", name="This computer").click()
     page.get_by_text("has not trained yet").wait_for()
     with client.train(follow=True):
         page.get_by_role("button", name="Pause for an hour").click()

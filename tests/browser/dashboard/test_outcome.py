@@ -2,36 +2,34 @@
 
 import contextlib
 from collections.abc import Iterator
-from unittest.mock import MagicMock
 
 import numpy as np
 import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
-from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.training import describe_outcome
-from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric
 from hydra_node.evaluation.results import Outcome
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, TITLE, Background, accessibility_issues, require_browser
+from tests.support.dashboards import KEY, chainless_dashboard
 from tests.support.scores import summarize
 
 pytestmark = pytest.mark.slow
 
 RENDER = """async (results) => {
   const { outcome } = await import("/static/outcome.js");
-  document.getElementById("job-outcome").replaceChildren(outcome(results));
+  document.getElementById("job-outcome").replaceChildren(outcome(results, "Results by group"));
 }"""
 
 
 @pytest.fixture(scope="module")
-def page() -> Iterator[Page]:
+def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     chromium = require_browser()
-    watcher = MagicMock(**{"poll.side_effect": HydraError("no chain")})
-    server = Dashboard(watcher, MagicMock(), MagicMock(), MagicMock(), "secret").running("127.0.0.1", 0)
+    server = chainless_dashboard(tmp_path_factory.mktemp("home")).running("127.0.0.1", 0)
     with contextlib.closing(Background()) as background, background.entered(server) as port, sync_playwright() as tools:
         page = tools.chromium.launch(executable_path=chromium, args=FLAGS).new_page()
-        page.goto(f"http://127.0.0.1:{port}/login?secret=secret#job/3")
+        page.goto(f"http://127.0.0.1:{port}/#key={KEY}")
+        page.goto(f"http://127.0.0.1:{port}/#job/3")
         page.evaluate(AXE.read_text(encoding="utf-8"))
         yield page
 

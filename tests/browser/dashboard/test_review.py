@@ -2,19 +2,17 @@
 
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import MagicMock
 
 import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.dashboard.reviews import ReviewDesk
-from hydra_node.dashboard.server import Dashboard
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
+from tests.support.dashboards import KEY, chainless_dashboard
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.reviews import deliver, write_recordings, write_rows
-from tests.unit.dashboard.test_pages import snapshot
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 REQUESTS = [
@@ -47,7 +45,7 @@ def sources(folder: Path) -> list[Path]:
 
 @pytest.fixture(scope="module")
 def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
-    """A browser that has opened the link for sponsors. Campaigns 1 to 5 hold the `sources`."""
+    """A browser that has opened the dashboard. Campaigns 1 to 5 hold the `sources`."""
     chromium = require_browser()
     folder = tmp_path_factory.mktemp("review")
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
@@ -59,13 +57,12 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     ledger.write(
         f"UPDATE items SET moderation = ?, personal_data = ? WHERE submission = {2**32 + 1} AND item = ?", flags
     )
-    watcher = MagicMock(poll=MagicMock(return_value=snapshot()))
-    server = Dashboard(watcher, MagicMock(), MagicMock(), ReviewDesk(ledger, lambda: [sponsor], "key"), "secret")
+    server = chainless_dashboard(folder, ReviewDesk(ledger, lambda: [sponsor], dict))
     background = Background()
     try:
         with background.entered(server.running("127.0.0.1", 0)) as port, sync_playwright() as playwright:
             page = playwright.chromium.launch(executable_path=chromium, args=FLAGS).new_page()
-            page.goto(f"http://127.0.0.1:{port}/login?secret=secret#key=key")
+            page.goto(f"http://127.0.0.1:{port}/#key={KEY}")
             page.wait_for_url("**/#overview")
             yield page
     finally:
@@ -102,7 +99,7 @@ def test_decisions_outlast_the_page(page: Page) -> None:
     page.locator("tr", has_text="No. 2").get_by_role("button", name="Drop all").click()
     page.get_by_role("button", name="Undo drop").wait_for()
     visit(page, "1")
-    expect(page.locator("#review .value")).to_have_text(["6", "0", "1", "28", "5"])
+    expect(page.locator("#review-page .value")).to_have_text(["6", "0", "1", "28", "5"])
     check_looks(page, "submissions")
 
 

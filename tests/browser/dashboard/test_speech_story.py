@@ -7,6 +7,7 @@ import shutil
 import zipfile
 from pathlib import Path
 
+import numpy as np
 import pytest
 from playwright.sync_api import Page, expect
 
@@ -59,8 +60,9 @@ def start_collection(organizer: Organizer, folder: Path) -> str:
 
 
 def read_aloud(phone: Page, microphone: Microphone, voice: str) -> None:
+    random = np.random.default_rng(list(voice.encode()))
     for count in range(1, CLIPS_EACH + 1):
-        microphone.record(phone, voices.speak(phone.locator("#prompt .cell").inner_text(), "sw", voice))
+        microphone.record(phone, voices.say(phone.locator("#prompt .cell").inner_text(), "sw", voice, random))
         phone.get_by_role("button", name="Add", exact=True).tap()
         shows(phone, "#count", f"{count} added")
     submit(phone)
@@ -86,7 +88,7 @@ def own_link(organizer: Organizer, name: str) -> str:
 
 
 def try_by_speaking(organizer: Organizer, microphone: Microphone, sentence: str) -> str:
-    clip = voices.speak(sentence, "sw", "f4")
+    clip = voices.say(sentence, "sw", "f4", np.random.default_rng(1))
     microphone.file.write_bytes(audio.encode(clip))
     organizer.page.evaluate(WATCH)
     organizer.press("Record")

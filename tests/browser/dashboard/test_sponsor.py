@@ -116,13 +116,12 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-curves canvas").first).to_be_in_viewport(ratio=1)
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
     if width > 360:  # the archive is then ready for the phone
-        page.get_by_role("button", name="Evaluate and prepare").click()
+        page.get_by_role("button", name="Prepare the model").click()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download").click()
     with zipfile.ZipFile(download.value.path()) as archive:
         archive.extractall(tmp_path)
     assert card_predict(tmp_path / "hydra-job-1")
-    expect(page.locator("#job-model")).to_contain_text("after training", timeout=TIMEOUT_MS)  # measured afterwards
     expect(page.locator("#job-summary")).to_contain_text("Validation accuracy", timeout=TIMEOUT_MS)
     expect(page.locator("#job-curves canvas")).to_have_count(2)
     page.screenshot(path=SCREENSHOTS / f"job-{width}.png", full_page=True)

@@ -77,10 +77,9 @@ def review_page(browser: Browser, sponsor: Client) -> Iterator[Page]:
         started = next(event for event in serving.watch() if isinstance(event, DashboardStarted))
         page = browser.new_page()
         page.set_default_timeout(TIMEOUT_MS)
-        page.goto(started.review_url)
+        page.goto(started.url)
         page.wait_for_url("**/#overview")
-        page.goto(f"{page.url.partition('#')[0]}#job/1")
-        page.get_by_role("link", name="Review the data").click()
+        page.goto(f"{page.url.partition('#')[0]}#review/1")
         yield page
         assert page.page_errors() == []
 
@@ -121,7 +120,7 @@ def test_listeners_and_the_sponsor_decide_what_the_next_job_trains_on(tmp_path: 
             shows(speaker, "#listen-status", "No recording needs your ear")
             check_layout(speaker, "dropped")
 
-            expect(dashboard.locator("#review .value")).to_have_text(["2", "0", "0", "1", "0"], timeout=TIMEOUT_MS)
+            expect(dashboard.locator("#review-page .value")).to_have_text(["2", "0", "0", "1", "0"], timeout=TIMEOUT_MS)
             dashboard.get_by_role("link", name="Most doubted first").click()
             expect(dashboard.locator(".items li", has_text=wrong)).to_contain_text("votes: 0 for, 2 against")
             card = dashboard.locator(".items li", has_text=misread)

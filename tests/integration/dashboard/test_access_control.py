@@ -1,38 +1,38 @@
-"""Dashboard defenses against CSRF, DNS rebinding, path traversal and password guessing."""
+"""Only whoever has the dashboard's key can read it or make it act: no other site, and no other user of the computer."""
 
 from __future__ import annotations
 
 import asyncio
 import http.client
+import json
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock
 
 import pytest
 
-from hydra_node import Client, Config
 from hydra_node.daemon import pause
-from hydra_node.dashboard import server
-from hydra_node.errors import HydraError
+from hydra_node.dashboard import opening
+from hydra_node.dashboard.actions import OUTPUT, ExportDataset
+from hydra_node.dashboard.tasks import Task, TaskState
+from tests.support.dashboards import KEY, WITH_KEY, chainless_dashboard
 
-SECRET = "the secret of a test"
-LOGIN = f"/login?secret={SECRET.replace(' ', '%20')}"
 Response = tuple[int, dict[str, str], str]
 Fetch = Callable[..., Any]
-
-
-class NoChain:
-    """A stub watcher that rejected requests must never reach."""
-
-    def poll(self, *, overview: bool) -> None:
-        raise HydraError("the chain was asked")
-
-
-def new_dashboard() -> server.Dashboard:
-    # NoChain has only what the server reads of a watcher, so it is not of that type.
-    return server.Dashboard(NoChain(), MagicMock(), MagicMock(), MagicMock(), SECRET)  # type: ignore[arg-type]
+PAUSE = json.dumps({"kind": "pause"})
+PRIVATE_ROUTES = [
+    ("GET", "/jobs"),
+    ("GET", "/jobs/1"),
+    ("GET", "/machine"),
+    ("GET", "/group"),
+    ("POST", "/commands"),
+    ("POST", "/tasks"),
+    ("DELETE", "/tasks/train"),
+    ("GET", "/static/../jobs"),
+    ("GET", "/static/%2e%2e/jobs"),
+    ("GET", "/downloads/../jobs"),
+]
 
 
 def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = None) -> Response:
@@ -47,105 +47,84 @@ def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = 
 
 
 @pytest.fixture
-async def fetch(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fetch]:
+async def fetch(tmp_path: Path) -> AsyncIterator[Fetch]:
     """A client for a running dashboard: (method, path, headers, body) -> (status, headers, text)."""
-    monkeypatch.setattr(server, "FAILED_LOGIN_DELAY", 0)
-    dashboard = new_dashboard()
-    async with dashboard.running("127.0.0.1", 0) as port:
+    async with chainless_dashboard(tmp_path).running("127.0.0.1", 0) as port:
 
         async def send(method: str, path: str, headers: dict[str, str] | None = None, body: Any = None) -> Response:
-            own = {"Origin": f"http://127.0.0.1:{port}"} if method == "POST" else {}
-            return await asyncio.to_thread(partial(raw, port, method, path, own | (headers or {}), body))
+            return await asyncio.to_thread(partial(raw, port, method, path, headers or {}, body))
 
         yield send
 
 
-async def session(fetch: Fetch) -> dict[str, str]:
-    """Log in and return the session cookie header."""
-    status, headers, _ = await fetch("GET", LOGIN)
-    assert (status, headers["Location"]) == (303, "/")
-    assert "HttpOnly" in headers["Set-Cookie"] and "SameSite=Lax" in headers["Set-Cookie"]
-    return {"Cookie": headers["Set-Cookie"].partition(";")[0]}
-
-
-async def test_login_requires_the_secret(fetch: Fetch) -> None:
-    assert (await fetch("GET", "/"))[1]["Location"] == "/login"
-    assert (await fetch("GET", "/jobs"))[0] == 401
-    assert (await fetch("GET", "/jobs", {"Cookie": "hydra=1"}))[0] == 401
-    status, headers, _ = await fetch("GET", "/login?secret=a%20guess")
-    assert (status, headers["Location"]) == (303, "/login?wrong") and "Set-Cookie" not in headers
-    status, _, page = await fetch("GET", "/", await session(fetch))
-    assert status == 200 and "<title>Hydra</title>" in page
-
-
-async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "FAILED_LOGIN_DELAY", 3600)
-    async with new_dashboard().running("127.0.0.1", 0) as port, asyncio.timeout(30):
-        correct = partial(raw, port, "GET", LOGIN, {})
-        reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"GET /login?secret=guess HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        while (await asyncio.to_thread(correct))[0] != 429:
-            pass
-        writer.write_eof()
-        await reader.read()
-        writer.close()
-        assert (await asyncio.to_thread(correct))[0] == 429
-        assert (await asyncio.to_thread(raw, port, "GET", "/login?secret=guess", {}))[0] == 429
+@pytest.mark.parametrize(
+    "headers", [{}, {"Authorization": "Bearer "}, {"Authorization": "Bearer kéy"}, {"Cookie": f"key={KEY}"}]
+)
+async def test_nothing_is_shown_or_done_without_the_key(fetch: Fetch, tmp_path: Path, headers: dict[str, str]) -> None:
+    for method, path in PRIVATE_ROUTES:
+        assert (await fetch(method, path, headers, PAUSE))[0] in {401, 404}, path
+    assert not pause.current(tmp_path)
+    status, answer, _ = await fetch("POST", "/commands", WITH_KEY, PAUSE)
+    assert status == 200 and pause.current(tmp_path) and "Set-Cookie" not in answer
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])
-async def test_cross_origin_request_is_rejected(fetch: Fetch, origin: str) -> None:
-    cookie = await session(fetch)
-    status, headers, text = await fetch("POST", "/jobs/1/model", cookie | {"Origin": origin})
-    assert (status, text) == (403, "Cross-origin request rejected.")
-    assert "default-src 'none'" in headers["Content-Security-Policy"]
-    assert "Access-Control-Allow-Origin" not in headers
+async def test_another_site_is_refused_even_with_the_key(fetch: Fetch, tmp_path: Path, origin: str) -> None:
+    for method in ("OPTIONS", "POST"):
+        status, headers, _ = await fetch(method, "/commands", WITH_KEY | {"Origin": origin}, PAUSE)
+        assert status == 403 and "Access-Control-Allow-Origin" not in headers
+    assert not pause.current(tmp_path)
 
 
-async def test_the_machine_can_be_paused_only_from_the_page(tmp_path: Path) -> None:
-    volunteer = Client(Config(home=tmp_path)).volunteer
-    async with server.Dashboard(MagicMock(), MagicMock(), volunteer, MagicMock(), SECRET).running(
-        "127.0.0.1", 0
-    ) as port:
-
-        async def post(headers: dict[str, str]) -> int:
-            return (await asyncio.to_thread(raw, port, "POST", "/machine/pause", headers))[0]
-
-        cookie = await session(lambda method, path: asyncio.to_thread(raw, port, method, path, {}))
-        origin = {"Origin": f"http://127.0.0.1:{port}"}
-        assert await post(origin) == 401
-        assert await post(cookie) == await post(cookie | {"Origin": "http://evil.example"}) == 403
-        assert not pause.current(tmp_path)
-        assert await post(cookie | origin) == 200
-        assert pause.current(tmp_path)
-
-
-async def test_neither_a_missing_origin_nor_a_public_prefix_opens_a_private_path() -> None:
-    async with new_dashboard().running("127.0.0.1", 0) as port:
-        bearer = {"Authorization": f"Bearer {SECRET}"}
-        assert (await asyncio.to_thread(raw, port, "POST", "/jobs/1/cancel?send", bearer))[0] == 403
-        for path in ("/static/../metrics", "/login/../metrics", "/static/%2e%2e/jobs"):
-            assert (await asyncio.to_thread(raw, port, "GET", path, {}))[0] in {401, 404}
-        assert (await asyncio.to_thread(raw, port, "GET", "/login", {"Host": "evil.example:1@127.0.0.1"}))[0] == 403
-
-
-async def test_dns_rebinding_is_rejected(fetch: Fetch) -> None:
-    cookie = await session(fetch)
+@pytest.mark.parametrize("host", ["evil.example", "evil.example:1@127.0.0.1"])
+async def test_dns_rebinding_is_rejected(fetch: Fetch, host: str) -> None:
     for path in ("/", "/jobs", "/static/main.js"):
-        status, _, _ = await fetch("GET", path, cookie | {"Host": "evil.example"})
-        assert status == 403, path
+        assert (await fetch("GET", path, WITH_KEY | {"Host": host}))[0] == 403, path
+
+
+async def test_a_ticket_opens_one_download_and_nothing_else(fetch: Fetch, tmp_path: Path) -> None:
+    for number in (1, 2):
+        task = Task(tmp_path / "tasks" / f"dataset-{number}")
+        task.save(ExportDataset(number=number), TaskState.DONE)
+        (task.folder / OUTPUT).mkdir()
+        (task.folder / OUTPUT / "data.zip").write_text(f"dataset {number}")
+    url = json.loads((await fetch("GET", "/jobs", WITH_KEY))[2])["tasks"]["dataset-1"]["download"]["url"]
+    assert KEY not in url
+    assert (await fetch("GET", url))[2] == "dataset 1"
+    assert (await fetch("GET", url.replace("dataset-1", "dataset-2")))[0] == 404
+    assert (await fetch("GET", "/jobs", {"Authorization": f"Bearer {url.rpartition('/')[2]}"}))[0] == 401
+
+
+async def test_nothing_is_spent_on_a_public_chain(fetch: Fetch, tmp_path: Path) -> None:
+    for action in ({"action": "train"}, {"action": "volunteer"}, {"action": "collect", "license": "", "consent": ""}):
+        body = f'--b\r\nContent-Disposition: form-data; name="action"\r\n\r\n{json.dumps(action)}\r\n--b--\r\n'
+        form = WITH_KEY | {"Content-Type": "multipart/form-data; boundary=b"}
+        status, _, text = await fetch("POST", "/tasks", form, body)
+        assert status == 400 and "spends nothing" in text
+    assert "signs nothing" in (await fetch("POST", "/commands", WITH_KEY, '{"kind": "cancel", "number": 1}'))[2]
+    assert not list((tmp_path / "tasks").iterdir())
+
+
+def test_the_browser_is_not_given_the_key_as_an_argument(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: list[str] = []
+    monkeypatch.setenv("DISPLAY", ":0")
+    monkeypatch.setattr(opening, "_SNAP_BROWSERS", ())
+    monkeypatch.setattr("webbrowser.open", opened.append)
+    opening.open_in_browser(f"http://127.0.0.1:1/#key={KEY}", tmp_path)
+    [file] = tmp_path.iterdir()
+    assert opened == [file.as_uri()] and KEY in file.read_text() and file.stat().st_mode & 0o077 == 0
 
 
 @pytest.mark.parametrize(
     "path", ["/static/../server.py", "/static/..%2fserver.py", "/static/%2e%2e/server.py", "/static//etc/passwd"]
 )
 async def test_path_traversal_is_rejected(fetch: Fetch, path: str) -> None:
-    status, _, text = await fetch("GET", path, await session(fetch))
+    status, _, text = await fetch("GET", path, WITH_KEY)
     assert status in {403, 404} and "import" not in text and "root:" not in text
 
 
 async def test_csp_allows_only_own_scripts(fetch: Fetch) -> None:
-    _, headers, page = await fetch("GET", "/", await session(fetch))
+    _, headers, page = await fetch("GET", "/")
     policy = headers["Content-Security-Policy"]
     assert "script-src 'self'" in policy and "unsafe" not in policy and "frame-ancestors 'none'" in policy
     assert "<script>" not in page and "style=" not in page and "http" not in page

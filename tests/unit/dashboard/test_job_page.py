@@ -81,7 +81,7 @@ def test_a_titled_job_without_accuracy() -> None:
     segment = [StepMetrics(3, 500_000)]
     seen = snapshot(
         certified(4, 200),
-        curve_of=lambda _: curve,
+        run_of=lambda _: SimpleNamespace(curve=lambda: curve),
         load=lambda read, *_: Loaded(spec if read is _read_spec else segment),
         projection=Projection({1: test_pages.job(Kind.TRAINING, validator_fee=7)}, trainings={1: TRAINING}),
     )

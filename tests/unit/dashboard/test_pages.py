@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -52,7 +53,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
     )
     terms = JobTerms(b"", "", 500 * HYDRA, 25 * HYDRA, 199, 60)
     opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
-    committed = make_event(Committed, job_id=1, submission_id=7)
+    committed = make_event(Committed, job_id=1, submission_id=7, item_count=40, fee=0, invitation=ADA)
     history = (opened, make_event(JobUpdated, job_id=1, job=job()), make_event(CampaignOpened, job_id=1, terms=TERMS))
     values: dict[str, Any] = {
         "chain_id": 1337,
@@ -63,8 +64,14 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "projection": held,
         "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},
+        "names": {},
+        "reviews": MagicMock(delivery=lambda _: None),
     }
-    records = {"curve_of": lambda _: ValidationCurve(), "outcome_of": lambda _: None, "assessment_of": lambda _: None}
+    records = {
+        "run_of": lambda _: MagicMock(curve=ValidationCurve),
+        "outcome_of": lambda _: None,
+        "assessment_of": lambda _: None,
+    }
     return ChainView(**values | records | fields)
 
 
