@@ -63,7 +63,7 @@ async def test_an_upload_stays_in_its_folder(
     http: aiohttp.ClientSession, tmp_path: Path, field: str, name: str
 ) -> None:
     assert (await predict(http, name, field)).status == 400
-    assert [each for each in tmp_path.rglob("*") if each.is_file()] == []
+    assert [name for _, _, names in os.walk(tmp_path) for name in names] == []
 
 
 def wait_for_end(runner: TaskRunner, task: Task) -> TaskStatus:

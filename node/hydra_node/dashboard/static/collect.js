@@ -82,7 +82,7 @@ export function contributionTables({ has_recordings: hasRecordings, people, grou
   byCode.delete(undefined); // members who gave from a computer
   const total = (members, name) => members.reduce((sum, each) => sum + each[name], 0);
   const classes = [...byCode].map(([code, all]) => [
-    `joined with code ${code}`,
+    `joined with invitation ${code}`,
     total(all, "kept"),
     total(all, "kept_seconds"),
   ]);

@@ -47,7 +47,7 @@ export function invitationPanel(invitation, title, advice) {
     h(
       "div",
       {},
-      h("h2", {}, `Invite people with code ${number}`),
+      h("h2", {}, "Invite people ", h("span", { class: "tag" }, `invitation ${number}`)),
       h(
         "p",
         {},

@@ -32,7 +32,7 @@ def speech_plan(clips: int) -> Plan:
 
 
 def test_a_night_buys_the_largest_model_that_the_ready_computers_can_finish() -> None:
-    plan = speech_plan(7200)
+    plan = speech_plan(14_400)
     quick, overnight = quick_and_overnight(plan, [LAPTOP, PAUSED])
     assert (quick.model, quick.computers, overnight.model) == ("auto", 1, "base")
     assert 1 <= quick.passes < 5 and quick.epochs == quick.passes
