@@ -51,6 +51,7 @@ nav:
       - how-to/evaluate.md
       - how-to/python.md
   - With a group:
+      - how-to/organize.md
       - how-to/host.md
       - how-to/volunteer.md
       - how-to/sponsor-a-job.md

@@ -66,7 +66,8 @@ def test_the_dashboard_shows_the_gain(folder: Path) -> None:
     with run_dashboard(viewer, web="127.0.0.1:0") as serving, sync_playwright() as playwright:
         url = next(event.url for event in serving.watch() if isinstance(event, events.DashboardStarted))
         page = playwright.chromium.launch(executable_path=chromium, args=FLAGS).new_page()
-        page.goto(f"{url}#job/3")
+        page.goto(url)
+        page.goto(f"{url.partition('#')[0]}#job/3")
         expect(page.locator("#job-outcome tr", has_text=WEAKEST)).to_contain_text("better", timeout=90_000)
         for width in (360, 1200):
             page.set_viewport_size({"width": width, "height": 800})

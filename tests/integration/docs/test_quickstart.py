@@ -28,8 +28,10 @@ def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
             assert line, printed
             printed += line
         link = re.findall(r"http://\S+", printed)[-1]
-        with urllib.request.urlopen(link.partition("/login")[0] + "/login", timeout=20) as answer:
-            assert b"This dashboard is private" in answer.read()
+        origin, _, key = link.partition("#key=")
+        asking = urllib.request.Request(origin + "jobs", headers={"Authorization": f"Bearer {key}"})
+        with urllib.request.urlopen(asking, timeout=20) as answer:
+            assert b'"phase":"settled"' in answer.read()
         shell.send_signal(signal.SIGINT)
         assert shell.wait(30) == 130
 

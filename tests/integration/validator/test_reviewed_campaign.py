@@ -11,7 +11,6 @@ import requests
 
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, run_dashboard
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.dashboard.reviews import KEY_HEADER
 from hydra_node.events import DashboardStarted, Event
 from hydra_node.p2p.host import Host
 from hydra_node.roles.contributor.submit import Submitter
@@ -41,9 +40,8 @@ def restore_on_the_dashboard(config: Config, item: int) -> None:
     keyless = Client(replace(config, wallet="dashboard", password_file=None))
     with run_dashboard(keyless, web="127.0.0.1:0") as serving, requests.Session() as http:
         started = next(event for event in serving.watch() if isinstance(event, DashboardStarted))
-        origin = started.url.partition("/login")[0]
-        http.headers.update({"Origin": origin, KEY_HEADER: started.review_url.partition("#key=")[2]})
-        http.get(started.url)
+        origin, _, key = started.url.partition("/#key=")
+        http.headers["Authorization"] = f"Bearer {key}"
         assert http.get(f"{origin}/jobs/1").json()["page"]["can_review"]
         assert HATEFUL in http.get(f"{origin}/jobs/1/review?submission=1&state=flagged").text
         assert http.post(f"{origin}/jobs/1/review", json={"action": "restore", "submission": 1, "items": [item]}).ok

@@ -23,6 +23,7 @@ def speech_plan(clips: int) -> Plan:
         steps=5 * clips // 16,
         seed=0,
         seats=16,
+        codec="int8",
         audit_rate=0.05,
         browsers=True,
     )
