@@ -29,7 +29,7 @@ def shell_running(commands: Sequence[str], folder: Path, home: Path) -> Iterator
     for name in (".venv", "examples"):
         (folder / name).symlink_to(ROOT / name)
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD, "OMP_NUM_THREADS": "1"}
-    environment |= {"HYDRA_WEB": "127.0.0.1:0", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
+    environment |= {"DISPLAY": "", "WAYLAND_DISPLAY": ""}
     with subprocess.Popen(
         ["bash", "-c", "\n".join(["set -eu", "exec <<< y", *commands])],
         cwd=folder,

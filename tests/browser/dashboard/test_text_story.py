@@ -34,15 +34,18 @@ def write_reviews(path: Path) -> Path:
 
 
 def make_plan(organizer: Organizer, file: Path) -> None:
-    """Give the file, and follow the advice of the error about its one row with personal data."""
-    page = organizer.page
+    """Give the file, and follow the advice of the errors about its label and its one row with personal data."""
     organizer.go("Train")
-    page.get_by_label("File", exact=True).set_input_files(file)
-    if page.locator("#plan").get_by_label("Rows with personal data").input_value() == "stop":
+    form = organizer.page.locator("#plan")
+    form.get_by_label("File", exact=True).set_input_files(file)
+    if not form.get_by_label("Column with the answers").input_value():
         organizer.press("Make a plan")
-        organizer.sees(".field:has(#plan-data) .field-error", "“Rows with personal data” skip")
+        organizer.sees(".field:has(#plan-data) .field-error", "set “Column with the answers” to mood")
+        form.get_by_label("Column with the answers").fill("mood")
+        organizer.press("Make a plan")
+        organizer.sees(".field:has(#plan-data) .field-error", "set “Rows with personal data” to skip")
         organizer.check_view("personal-data")
-        page.locator("#plan").get_by_label("Rows with personal data").select_option("skip")
+        form.get_by_label("Rows with personal data").select_option("skip")
     organizer.press("Make a plan")
     organizer.sees("#plan-task", "so far")
 

@@ -33,7 +33,6 @@ _CHECKS: Mapping[str, Callable[[str], object]] = {
     "listen": parse_listen,
     "ipfs_api": check_api_address,
     "max_fee": parse_max_fee,
-    "web": parse_listen,
 }
 
 

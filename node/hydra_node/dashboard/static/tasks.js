@@ -72,10 +72,13 @@ function showError(form, error) {
   for (const each of form.querySelectorAll(".field-error")) each.remove();
   for (const each of form.querySelectorAll("[aria-invalid]")) each.ariaInvalid = null;
   if (!error) return;
-  const text = error.replace(/--[a-z][a-z-]*/g, (flag) => {
+  const text = error.replace(/(pass )?(--[a-z][a-z-]*)/g, (whole, isAdvice, flag) => {
     const control = controlFor(form, flag);
-    control?.closest("details")?.setAttribute("open", "");
-    return control ? `“${control.labels[0].textContent.trim()}”` : flag;
+    if (!control) return whole;
+    control.closest("details")?.setAttribute("open", "");
+    const title = `“${control.labels[0].textContent}”`;
+    if (!isAdvice) return title;
+    return control.type === "checkbox" ? `select ${title}` : `set ${title} to`;
   });
   const [, flag] = /^(?:[Ii]nvalid )?(--[a-z-]+)/.exec(error) ?? [];
   const culprit = (flag && controlFor(form, flag)) || form.querySelector("[type=file]:enabled") || form.elements[0];

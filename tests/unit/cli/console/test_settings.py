@@ -60,10 +60,10 @@ def test_the_only_wallet_is_the_default(tmp_path: Path) -> None:
 
 def test_comments_are_preserved() -> None:
     settings.config_file().write_text('# mine\nwallet = "ada"  # and hers\n')
-    set_("web", "127.0.0.1:9000", Output())
+    set_("listen", "127.0.0.1:9000", Output())
     assert (
         settings.config_file().read_text(encoding="utf-8")
-        == '# mine\nwallet = "ada"  # and hers\nweb = "127.0.0.1:9000"\n'
+        == '# mine\nwallet = "ada"  # and hers\nlisten = "127.0.0.1:9000"\n'
     )
 
 
@@ -84,7 +84,6 @@ def test_paths_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         ("upload_limit", "much"),
         ("hours", "7-9"),
         ("max_fee", "30"),
-        ("web", "here"),
         ("bootstrap", "x"),
         ("log", "loud"),
     ],
