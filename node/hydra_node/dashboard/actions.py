@@ -89,6 +89,7 @@ class Collect(Action, tag="collect"):
     language: str = ""
     hours: float | None = None
     items: int | None = None
+    days: int = 7
     columns: _Columns = msgspec.field(default_factory=_Columns)
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
@@ -101,6 +102,7 @@ class Collect(Action, tag="collect"):
             languages=self.language.lower().split(),
             hours=self.hours,
             items=self.items,
+            commit_seconds=self.days * 24 * 3600,
             license_name=self.license,
             consent=self.consent,
             request_id=self.request_id,
@@ -150,7 +152,7 @@ class Train(PlanJob, tag="train"):
         return {"job": client.create_job(self._request(client, folder, self.model, self.epochs)).number}
 
 
-class Volunteer(Action, tag="volunteer"):
+class LendComputer(Action, tag="volunteer"):
     """Let this computer train in the background."""
 
     def run(self, client: Client, _folder: Path) -> dict[str, Any]:
@@ -240,4 +242,4 @@ def _archive(client: Client, folder: Path) -> None:
     shutil.make_archive(str(folder), "zip", folder.parent, folder.name)
 
 
-AnyAction = Collect | PlanJob | Train | Volunteer | ExportModel | ExportDataset | Compare | Predict
+AnyAction = Collect | PlanJob | Train | LendComputer | ExportModel | ExportDataset | Compare | Predict

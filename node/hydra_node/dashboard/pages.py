@@ -25,7 +25,7 @@ from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.roles.contributor.status import submission_status
 from hydra_node.roles.participant.computers import Computer
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
-from hydra_node.roles.sponsor.jobs.choices import quick_and_overnight
+from hydra_node.roles.sponsor.job_choices import quick_and_overnight
 
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
@@ -99,7 +99,10 @@ def _status(view: ChainView, number: int) -> dict[str, Any]:
         "kind": job.kind.name.lower(),
         "phase": phase.label,
         "until": phase.until,
-        "sponsor": {"name": view.name(job.sponsor), "account": job.sponsor},
+        "sponsor": {
+            "name": "you" if view.is_hosted and job.sponsor in view.wallets else view.name(job.sponsor),
+            "account": job.sponsor,
+        },
         "reward_wei": str(job.reward),
         "ended": printable(end_reason(view.history, number)[:300]) if job.ended_at else "",
         "ended_at": job.ended_at,

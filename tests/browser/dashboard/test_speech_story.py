@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Browser, Page, expect
 
 from harness import voices
 from hydra_node.datasets import audio
@@ -98,6 +98,84 @@ def try_by_speaking(organizer: Organizer, microphone: Microphone, sentence: str)
     return organizer.sees("#try-answer output", re.compile(r"\w")).inner_text()
 
 
+def collect(organizer: Organizer, browser: Browser, microphone: Microphone, tmp_path: Path) -> None:
+    page = organizer.page
+    link = start_collection(organizer, tmp_path)
+
+    phones = [join_page(new_phone(browser, permissions=["microphone"]), link, name) for name in SPEAKERS]
+    for phone, voice in zip(phones, SPEAKERS.values(), strict=True):
+        read_aloud(phone, microphone, voice)
+    organizer.sees("#job-people", "3 people wait for you")
+    organizer.check_view("collection-waiting")
+    organizer.press("Confirm all")
+    expect(page.locator("#job-people")).to_be_empty(timeout=TIMEOUT_MS)
+    for phone in phones[:2]:
+        phone.reload()
+        listen(phone, clips=2)
+    organizer.sees("#job-summary", "4 checks by listeners")
+    for name in SPEAKERS:
+        organizer.sees(f"#job-audits tr:has-text('{name}') td[data-label='Given']", str(CLIPS_EACH))
+    organizer.check_view("collection")
+    for phone in phones:
+        phone.context.close()
+
+    page.get_by_role("link", name="Review the data").click()
+    card = page.locator(".items li").first
+    card.get_by_text("Correct", exact=True).click()
+    card.get_by_role("textbox").fill("Babu anakula leo.")
+    card.get_by_role("button", name="Save").click()
+    expect(card).to_contain_text("before the correction", timeout=TIMEOUT_MS)
+    organizer.check_view("review")
+
+
+def train(organizer: Organizer, browser: Browser) -> None:
+    page = organizer.page
+    organizer.go("People")
+    for name in ("Amani", "Chausiku"):
+        laptop = open_page(browser.new_context(), own_link(organizer, name))
+        laptop.get_by_role("button", name=f"Yes, I am {name}").click(timeout=TIMEOUT_MS)
+        laptop.get_by_role("button", name="Start computing").click(timeout=TIMEOUT_MS)
+        organizer.sees(f"#people-computers tr:has-text('{name} (browser tab)')", "ready")
+    organizer.check_view("people")
+
+    organizer.go("Collect")
+    page.locator("#collect-list").get_by_role("link", name=TITLE).click()
+    organizer.press("Close the collection")
+    page.get_by_role("link", name="Train on it").click()
+    organizer.press("Make a plan")
+    organizer.sees("#plan-task", "so far")
+    organizer.check_view("planning")
+    organizer.sees(".choices li:has-text('Quick')", "with the 2 computers that are ready")
+    organizer.check_view("plan")
+    organizer.press("Start the quick job")
+    organizer.sees("#job-people", "training")
+    page.locator("#job-curves canvas").first.wait_for(timeout=SLOW_MS)
+    organizer.check_view("training")
+
+
+def use_the_result(organizer: Organizer, microphone: Microphone) -> None:
+    page = organizer.page
+    page.locator("#record").wait_for(timeout=2 * SLOW_MS)
+    organizer.sees("#job-outcome", "Character error of the untrained model")
+    heard = try_by_speaking(organizer, microphone, "Mama anasoma leo.")
+    print(heard, page.locator("#job-outcome").inner_text())
+    assert "leo" in heard.lower()
+    organizer.check_view("speech-result")
+    with zipfile.ZipFile(organizer.download("Download the model")) as model:
+        assert {"hydra-job-2/README.md", "hydra-job-2/model.safetensors"} <= set(model.namelist())
+    organizer.go("People")
+    for name in ("Amani", "Chausiku"):
+        organizer.sees(f"#people-list tr:has-text('{name}') td[data-label='Samples trained']", re.compile("[1-9]"))
+
+    organizer.go("Overview")
+    organizer.sees("#steps [aria-current]", "Try the model")
+    organizer.check_view("overview")
+    page.locator("#campaigns").get_by_role("link", name=TITLE).click()
+    organizer.press("Prepare the dataset")
+    with zipfile.ZipFile(organizer.download("Download the dataset")) as dataset:
+        assert "cc-by-4.0" in dataset.read("hydra-dataset-1/README.md").decode().lower()
+
+
 def test_a_group_makes_a_speech_recognizer(tmp_path: Path) -> None:
     require_model(SPEECH_MODEL)
     if not shutil.which(voices.SYNTHESIZER):
@@ -106,71 +184,6 @@ def test_a_group_makes_a_speech_recognizer(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         browser = stack.enter_context(phone_browser(*microphone.flags))
         organizer = stack.enter_context(organizer_in(browser, tmp_path / "speech"))
-        page = organizer.page
-        link = start_collection(organizer, tmp_path)
-
-        phones = [join_page(new_phone(browser, permissions=["microphone"]), link, name) for name in SPEAKERS]
-        for phone, voice in zip(phones, SPEAKERS.values(), strict=True):
-            read_aloud(phone, microphone, voice)
-        organizer.sees("#job-people", "3 people wait for you")
-        organizer.check_view("collection-waiting")
-        organizer.press("Confirm all")
-        expect(page.locator("#job-people")).to_be_empty(timeout=TIMEOUT_MS)
-        for phone in phones[:2]:
-            phone.reload()
-            listen(phone, clips=2)
-        organizer.sees("#job-summary", "4 checks by listeners")
-        for name in SPEAKERS:
-            organizer.sees(f"#job-audits tr:has-text('{name}') td[data-label='Given']", str(CLIPS_EACH))
-        organizer.check_view("collection")
-        for phone in phones:
-            phone.context.close()
-
-        page.get_by_role("link", name="Review the data").click()
-        card = page.locator(".items li").first
-        card.get_by_text("Correct", exact=True).click()
-        card.get_by_role("textbox").fill("Babu anakula leo.")
-        card.get_by_role("button", name="Save").click()
-        expect(card).to_contain_text("before the correction", timeout=TIMEOUT_MS)
-        organizer.check_view("review")
-
-        organizer.go("People")
-        for name in ("Amani", "Chausiku"):
-            laptop = open_page(browser.new_context(), own_link(organizer, name))
-            laptop.get_by_role("button", name="Start computing").click(timeout=TIMEOUT_MS)
-            organizer.sees(f"#people-computers tr:has-text('{name} (browser tab)')", "ready")
-        organizer.check_view("people")
-
-        organizer.go("Collect")
-        page.locator("#collect-list").get_by_role("link", name=TITLE).click()
-        organizer.press("Close the collection")
-        page.get_by_role("link", name="Train on it").click()
-        organizer.press("Make a plan")
-        organizer.sees("#plan-task", "so far")
-        organizer.check_view("planning")
-        organizer.sees(".choices li:has-text('Quick')", "with the 2 computers that are ready")
-        organizer.check_view("plan")
-        organizer.press("Start the quick job")
-        organizer.sees("#job-people", "training")
-        page.locator("#job-curves canvas").first.wait_for(timeout=SLOW_MS)
-        organizer.check_view("training")
-
-        page.locator("#record").wait_for(timeout=2 * SLOW_MS)
-        organizer.sees("#job-outcome", "Character error of the untrained model")
-        heard = try_by_speaking(organizer, microphone, "Mama anasoma leo.")
-        print(heard, page.locator("#job-outcome").inner_text())
-        assert "leo" in heard.lower()
-        organizer.check_view("speech-result")
-        with zipfile.ZipFile(organizer.download("Download the model")) as model:
-            assert {"hydra-job-2/README.md", "hydra-job-2/model.safetensors"} <= set(model.namelist())
-        organizer.go("People")
-        for name in ("Amani", "Chausiku"):
-            organizer.sees(f"#people-list tr:has-text('{name}') td[data-label='Samples trained']", re.compile("[1-9]"))
-
-        organizer.go("Overview")
-        organizer.sees("#steps [aria-current]", "Try the model")
-        organizer.check_view("overview")
-        page.locator("#campaigns").get_by_role("link", name=TITLE).click()
-        organizer.press("Prepare the dataset")
-        with zipfile.ZipFile(organizer.download("Download the dataset")) as dataset:
-            assert "cc-by-4.0" in dataset.read("hydra-dataset-1/README.md").decode().lower()
+        collect(organizer, browser, microphone, tmp_path)
+        train(organizer, browser)
+        use_the_result(organizer, microphone)

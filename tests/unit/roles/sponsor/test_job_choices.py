@@ -4,7 +4,7 @@ from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.events import Plan
 from hydra_node.roles.participant.computers import Computer, ComputerState
-from hydra_node.roles.sponsor.jobs.choices import NIGHT_SECONDS, QUICK_SECONDS, quick_and_overnight
+from hydra_node.roles.sponsor.job_choices import NIGHT_SECONDS, QUICK_SECONDS, quick_and_overnight
 
 LAPTOP = Computer("Ann", False, ComputerState.READY, "", 4)
 PAUSED = Computer("Bob", False, ComputerState.PAUSED, "on battery", 64)

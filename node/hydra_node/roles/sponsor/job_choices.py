@@ -1,7 +1,7 @@
 """Turn a job's plan into two choices for the computers that are ready: a quick job, and one for a night.
 
 A plan states what its default model and passes would take. A choice changes only these two, so it is the same request
-with other values for `model` and `epochs`. The time of a step follows the model of cost in `crowd`.
+with other values for `model` and `epochs`. The time of a step follows the model of cost in `jobs.crowd`.
 """
 
 import math
@@ -23,7 +23,7 @@ MAX_EXTRA_PASSES = 2
 """A night's job takes at most this many times the planned passes, since further ones rarely improve a model."""
 
 
-class Choice(NamedTuple):
+class JobChoice(NamedTuple):
     """One way to run a planned job.
 
     Attributes:
@@ -41,7 +41,7 @@ class Choice(NamedTuple):
     computers: int
 
 
-def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[Choice, Choice]:
+def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[JobChoice, JobChoice]:
     """Return the planned job cut to about an hour, and the best job that fits into a night.
 
     Each makes at least one pass over the data, however long that takes. Only `computers` that are ready count.
@@ -50,13 +50,13 @@ def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[Choi
     passes = spec.steps * spec.global_batch / plan.train_samples
     ready = [each for each in computers if each.state is ComputerState.READY and (spec.browsers or not each.is_tab)]
 
-    def fit(model: str, relative_time: float, limit: int, most_passes: float) -> Choice:
+    def fit(model: str, relative_time: float, limit: int, most_passes: float) -> JobChoice:
         # Whether a larger model fits into a browser tab is known only once that model is traced.
         helpers = ready if model == AUTO_MODEL else [each for each in ready if not each.is_tab]
         pass_seconds = _job_seconds(spec, plan.samples_per_s / relative_time, helpers) / passes
         chosen = min(most_passes, max(1, math.floor(limit / pass_seconds)))
         epochs = None if chosen == passes and model == AUTO_MODEL else round(chosen, 2)
-        return Choice(model, epochs, chosen, round(chosen * pass_seconds), len(helpers))
+        return JobChoice(model, epochs, chosen, round(chosen * pass_seconds), len(helpers))
 
     overnight = fit(AUTO_MODEL, 1, NIGHT_SECONDS, MAX_EXTRA_PASSES * passes)
     for name, relative_time in plan.larger_models.items():
