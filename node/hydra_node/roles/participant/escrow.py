@@ -10,7 +10,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, current_phase, opening, retained_until
 from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.events import Listener, Notice, TokensMoved, Topic
+from hydra_node.events import Busy, Listener, Notice, TokensMoved, Topic
 from hydra_node.roles.participant.account import job_name, require_tokens
 from hydra_node.session.recovery import Recovery
 from hydra_node.session.session import Session
@@ -108,4 +108,5 @@ async def wait_for_committee(client: ChainClient, job_id: int, report: Listener)
     if not job.started_at and not job.ended_at:
         text = f"waiting for validators to accept, until {format_timestamp(job.form_by)} at the latest"
         report(Notice(text, Topic.WAITING_FOR_COMMITTEE, job=job_id))
+        report(Busy("waiting for validators to fetch and check it"))
     await lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started")

@@ -84,7 +84,8 @@ export class ComputeSection {
   async #refresh() {
     try {
       // A host's page joins a job only while a tab reports no pause. The organizer sees this report too.
-      const report = new URLSearchParams({ cores: `${navigator.hardwareConcurrency ?? 1}`, pause: this.#pauseReason() });
+      const cores = String(navigator.hardwareConcurrency ?? 1);
+      const report = new URLSearchParams({ cores, pause: this.#pauseReason() });
       this.#offer = await getJson(isStarted() ? `/compute/offer?${report}` : "/compute/offer");
       showOffer(this.#offer);
       const wasWaiting = this.#account?.invited === false;
