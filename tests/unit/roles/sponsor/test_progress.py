@@ -28,7 +28,7 @@ def test_pending_pay_has_one_line_and_then_one_time_unless_it_is_appealed() -> N
     phases = (Phase("waiting for validators"), Phase("being audited"), Phase("result can be appealed", 1050))
     lines = {progress.describe(phase, None) for phase in phases}
     assert lines == {"10 of 10 steps done; validators are confirming the pay"}
-    assert progress.describe(phases[-1], 1100).endswith(f"released at {format_timestamp(1100)}")
+    assert progress.describe(phases[-1], 1100).endswith(f"settled at {format_timestamp(1100)}")
     assert progress.describe(Phase(UNDER_APPEAL), 1100) == UNDER_APPEAL
 
 
