@@ -28,7 +28,7 @@ FILES, DRAFT, OUTPUT = "files", "draft", "output"
 Number = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
 
 
-class Action(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknown_fields=True):
+class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknown_fields=True):
     """Something slow that the page asks for.
 
     Attributes:
@@ -79,7 +79,7 @@ def _uploaded(folder: Path, field: str) -> str:
     return str(entries[0] if len(entries) == 1 else parent)
 
 
-class Collect(Action, tag="collect"):
+class Collect(PageAction, tag="collect"):
     """Open a campaign for recordings of the uploaded `prompts`, or for more items like the uploaded `reference`."""
 
     license: str
@@ -110,7 +110,7 @@ class Collect(Action, tag="collect"):
         return {"campaign": client.create_campaign(request).number}
 
 
-class PlanJob(Action, tag="plan"):
+class PlanJob(PageAction, tag="plan"):
     """Plan a job on the data of a `campaign`, or else on the uploaded `data`. Nothing is opened or published."""
 
     title: str = ""
@@ -152,14 +152,14 @@ class Train(PlanJob, tag="train"):
         return {"job": client.create_job(self._request(client, folder, self.model, self.epochs)).number}
 
 
-class LendComputer(Action, tag="volunteer"):
+class LendComputer(PageAction, tag="volunteer"):
     """Let this computer train in the background."""
 
     def run(self, client: Client, _folder: Path) -> dict[str, Any]:
         return {"pid": client.volunteer.start()}
 
 
-class _OnOneJob(Action):
+class _OnOneJob(PageAction):
     """An action on the job or campaign with this `number`, which costs nothing on any network."""
 
     needs_host = False

@@ -13,7 +13,7 @@ from hydra_node.roles.sponsor import escrow
 
 
 class CommandKind(StrEnum):
-    """What a `Command` does."""
+    """What a `PageCommand` does."""
 
     PAUSE = auto()
     RESUME = auto()
@@ -29,7 +29,7 @@ class CommandKind(StrEnum):
     REMOVE_MEMBER = auto()
 
 
-class Command(msgspec.Struct, forbid_unknown_fields=True):
+class PageCommand(msgspec.Struct, forbid_unknown_fields=True):
     """A press of a button.
 
     Attributes:
@@ -44,7 +44,7 @@ class Command(msgspec.Struct, forbid_unknown_fields=True):
     number: int = 0
 
 
-def run(command: Command, client: Client, network: HostedNetwork) -> dict[str, Any]:
+def run(command: PageCommand, client: Client, network: HostedNetwork) -> dict[str, Any]:
     """Carry out a command, and return the link to show with its QR code, if any. Blocking. Raises HydraError."""
     match command.kind:
         case CommandKind.PAUSE:
@@ -58,7 +58,7 @@ def run(command: Command, client: Client, network: HostedNetwork) -> dict[str, A
     return {}
 
 
-def _manage_group(command: Command, network: HostedNetwork) -> dict[str, Any]:
+def _manage_group(command: PageCommand, network: HostedNetwork) -> dict[str, Any]:
     match command.kind:
         case CommandKind.INVITE:
             network.invite(people=command.number)

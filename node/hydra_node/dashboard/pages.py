@@ -11,7 +11,7 @@ from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.daemon.earnings import Earning, earnings_of
 from hydra_node.dashboard import training
-from hydra_node.dashboard.actions import Action
+from hydra_node.dashboard.actions import PageAction
 from hydra_node.dashboard.tasks import TaskStatus
 from hydra_node.dashboard.view import ChainView
 from hydra_node.errors import printable
@@ -71,7 +71,7 @@ def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
     }
 
 
-def task(action: Action, status: TaskStatus) -> dict[str, Any]:
+def task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
     """Return a task's status, and under the key `action` the fields of its form."""
     described = msgspec.structs.asdict(status) | {"action": action}
     if outcome := status.result.get("outcome"):
@@ -94,15 +94,13 @@ def _earning(earning: Earning) -> dict[str, Any]:
 def _status(view: ChainView, number: int) -> dict[str, Any]:
     job = view.projection.jobs[number]
     phase = phase_of(view.projection, view.now, number)
+    sponsor = "you" if view.is_hosted and job.sponsor in view.wallets else view.name(job.sponsor)
     return {
         "number": number,
         "kind": job.kind.name.lower(),
         "phase": phase.label,
         "until": phase.until,
-        "sponsor": {
-            "name": "you" if view.is_hosted and job.sponsor in view.wallets else view.name(job.sponsor),
-            "account": job.sponsor,
-        },
+        "sponsor": {"name": sponsor, "account": job.sponsor},
         "reward_wei": str(job.reward),
         "ended": printable(end_reason(view.history, number)[:300]) if job.ended_at else "",
         "ended_at": job.ended_at,

@@ -20,7 +20,7 @@ from hydra_node.dashboard import commands, pages, uploads
 from hydra_node.dashboard.actions import AnyAction
 from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewDesk
-from hydra_node.dashboard.tasks import Task, TaskRunner
+from hydra_node.dashboard.tasks import SavedTask, TaskRunner
 from hydra_node.dashboard.view import Watcher
 from hydra_node.errors import HydraError
 from hydra_node.hosting.network import HostedNetwork
@@ -92,7 +92,7 @@ class Dashboard(WebServer):
     async def _group(self, request: web.Request) -> web.StreamResponse:
         def describe() -> dict[str, Any]:
             group = describe_group(self._client, self._network, with_members="members" in request.query)
-            status = Task(self._runner.folder / "train").status()
+            status = SavedTask(self._runner.folder / "train").status()
             return group | {"choices": pages.choices(status, group["computers"])}
 
         async with self._client_in_use:
@@ -101,7 +101,7 @@ class Dashboard(WebServer):
     # What the page does
 
     async def _command(self, request: web.Request) -> web.StreamResponse:
-        command = _decode(await request.read(), commands.Command)
+        command = _decode(await request.read(), commands.PageCommand)
         async with self._client_in_use:
             return _json(await asyncio.to_thread(commands.run, command, self._client, self._network))
 
@@ -124,7 +124,7 @@ class Dashboard(WebServer):
         await asyncio.to_thread(self._runner.delete, self._named_task(request))
         return _json({})
 
-    def _named_task(self, request: web.Request) -> Task:
+    def _named_task(self, request: web.Request) -> SavedTask:
         found = self._runner.tasks().get(request.match_info["task"])  # so that no path is built from the request
         if found is None:
             raise web.HTTPNotFound(text="There is no such task.")
@@ -135,7 +135,7 @@ class Dashboard(WebServer):
     def _ticket(self, task_name: str) -> str:
         return hmac.digest(self._key, task_name.encode(errors="replace"), "sha256").hex()
 
-    def _download_of(self, task: Task) -> dict[str, Any]:
+    def _download_of(self, task: SavedTask) -> dict[str, Any]:
         archive = task.archive()
         if archive is None:
             return {}

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from hydra_node.dashboard.actions import FILES, OUTPUT, Action, AnyAction
+from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.system import filesystem, supervisor
@@ -56,21 +56,21 @@ class TaskStatus(msgspec.Struct, kw_only=True):
 
 
 @dataclass(frozen=True)
-class Task:
+class SavedTask:
     """The files of one task, in `folder`."""
 
     folder: Path
 
-    def action(self) -> Action | None:
+    def action(self) -> PageAction | None:
         """Return what was asked for, or None if the task has been deleted."""
-        action: Action | None = load_record(self.folder / "action.json", AnyAction)  # type: ignore[arg-type]  # a union
+        action: PageAction | None = load_record(self.folder / "action.json", AnyAction)  # type: ignore[arg-type]  # a union
         return action
 
     def status(self) -> TaskStatus | None:
         """Return the task's progress, or None if the task has been deleted."""
         return load_record(self.folder / "status.json", TaskStatus)
 
-    def save(self, action: Action, state: TaskState = TaskState.RUNNING) -> None:
+    def save(self, action: PageAction, state: TaskState = TaskState.RUNNING) -> None:
         """Replace the task's action by a new request. Its uploads and any earlier output stay."""
         filesystem.remove(self.folder / "status.json")  # after a crash, it would describe the new action
         save_record(self.folder / "action.json", msgspec.structs.replace(action, request_id=secrets.token_hex(8)))
@@ -102,20 +102,20 @@ class TaskRunner:
 
     folder: Path
     settings: Mapping[str, str]
-    _attempts: Counter[Task] = field(default_factory=Counter, init=False)
-    _workers: dict[Task, supervisor.Child] = field(default_factory=dict, init=False)
+    _attempts: Counter[SavedTask] = field(default_factory=Counter, init=False)
+    _workers: dict[SavedTask, supervisor.Child] = field(default_factory=dict, init=False)
 
-    def tasks(self) -> dict[str, tuple[Task, Action, TaskStatus]]:
+    def tasks(self) -> dict[str, tuple[SavedTask, PageAction, TaskStatus]]:
         """Return each task with its action and its status, by name."""
         found = {}
         for file in self.folder.glob("*/status.json"):
-            task = Task(file.parent)
+            task = SavedTask(file.parent)
             action, status = task.action(), task.status()
             if action and status:
                 found[task.folder.name] = (task, action, status)
         return found
 
-    def start(self, action: Action, uploads: Path | None = None) -> None:
+    def start(self, action: PageAction, uploads: Path | None = None) -> None:
         """Begin an action in place of the last one of its kind.
 
         Args:
@@ -125,7 +125,7 @@ class TaskRunner:
         Raises:
             HydraError: The last action of this kind is still running.
         """
-        task = Task(filesystem.private_directory(self.folder / action.task_name))
+        task = SavedTask(filesystem.private_directory(self.folder / action.task_name))
         status = task.status()
         if status and status.state is TaskState.RUNNING:
             raise HydraError("this is already under way", remedy="wait for it, or cancel it")
@@ -151,7 +151,7 @@ class TaskRunner:
                 error += f"try again. The details are in {task.folder / 'worker.log'}"
                 task.save_status(TaskStatus(state=TaskState.FAILED, error=error))
 
-    def delete(self, task: Task) -> None:
+    def delete(self, task: SavedTask) -> None:
         """Stop a task if it runs, and delete it with all its files."""
         filesystem.remove(task.folder / "action.json")  # first, so that the task is not resumed
         supervisor.stop(task.worker_file)
@@ -162,7 +162,7 @@ class TaskRunner:
         for worker in self._workers.values():
             worker.stop()
 
-    def _start_worker(self, task: Task) -> None:
+    def _start_worker(self, task: SavedTask) -> None:
         self._attempts[task] += 1
         command = python_command("-m", "hydra_node.dashboard.worker", str(task.folder))
         environment = {**os.environ, **self.settings}

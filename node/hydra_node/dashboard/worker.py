@@ -8,7 +8,7 @@ from pathlib import Path
 
 from hydra_node.client.client import Client
 from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, ExportModel, Train
-from hydra_node.dashboard.tasks import Task, TaskState, TaskStatus
+from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Event, Note, Notice, Planning, Topic
 from hydra_node.system import extras, filesystem, logs
@@ -21,7 +21,7 @@ MAX_TEXT_LENGTH = 2000
 class _Reporter:
     """Writes a client's events, which come from any thread, to the `status` of a `task`."""
 
-    task: Task
+    task: SavedTask
     status: TaskStatus
     _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
 
@@ -44,7 +44,7 @@ class _Reporter:
         return text[:MAX_TEXT_LENGTH]
 
 
-def run(task: Task) -> None:
+def run(task: SavedTask) -> None:
     """Do a task, and save its result or its error. Any failure other than a `HydraError` is left to a new worker."""
     action, earlier = task.action(), task.status()
     if action is None or earlier is None:
@@ -66,7 +66,7 @@ def run(task: Task) -> None:
     else:
         if isinstance(action, Train):  # so that the result is ready when the organizer comes back in the morning
             export = ExportModel(number=result["job"])
-            Task(task.folder.parent / export.task_name).save(export, TaskState.WAITING)
+            SavedTask(task.folder.parent / export.task_name).save(export, TaskState.WAITING)
         status.result = result
         status.state = TaskState.DONE
     task.save_status(status)
@@ -74,4 +74,4 @@ def run(task: Task) -> None:
 
 if __name__ == "__main__":
     logs.configure("warning", sys.stderr)
-    run(Task(Path(sys.argv[1])))
+    run(SavedTask(Path(sys.argv[1])))

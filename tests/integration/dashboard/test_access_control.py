@@ -15,7 +15,7 @@ import pytest
 from hydra_node.daemon import pause
 from hydra_node.dashboard import opening
 from hydra_node.dashboard.actions import OUTPUT, ExportDataset
-from hydra_node.dashboard.tasks import Task, TaskState
+from hydra_node.dashboard.tasks import SavedTask, TaskState
 from tests.support.dashboards import KEY, WITH_KEY, chainless_dashboard
 
 Response = tuple[int, dict[str, str], str]
@@ -84,7 +84,7 @@ async def test_dns_rebinding_is_rejected(fetch: Fetch, host: str) -> None:
 
 async def test_a_ticket_opens_one_download_and_nothing_else(fetch: Fetch, tmp_path: Path) -> None:
     for number in (1, 2):
-        task = Task(tmp_path / "tasks" / f"dataset-{number}")
+        task = SavedTask(tmp_path / "tasks" / f"dataset-{number}")
         task.save(ExportDataset(number=number), TaskState.DONE)
         (task.folder / OUTPUT).mkdir()
         (task.folder / OUTPUT / "data.zip").write_text(f"dataset {number}")

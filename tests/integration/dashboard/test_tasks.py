@@ -13,7 +13,7 @@ import pytest
 
 from hydra_node.dashboard import tasks
 from hydra_node.dashboard.actions import OUTPUT, Predict
-from hydra_node.dashboard.tasks import Task, TaskRunner, TaskState, TaskStatus
+from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.system import supervisor
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
@@ -66,7 +66,7 @@ async def test_an_upload_stays_in_its_folder(
     assert [name for _, _, names in os.walk(tmp_path) for name in names] == []
 
 
-def wait_for_end(runner: TaskRunner, task: Task) -> TaskStatus:
+def wait_for_end(runner: TaskRunner, task: SavedTask) -> TaskStatus:
     def ended() -> TaskStatus | None:
         runner.resume_interrupted()
         status = task.status()
@@ -82,7 +82,7 @@ def test_a_task_goes_on_after_everything_was_killed(tmp_path: Path) -> None:
     (tmp_path / "upload" / "input").mkdir(parents=True)
     (tmp_path / "upload" / "input" / "text").write_text("habari")
     settings = {"HYDRA_HOME": str(tmp_path / "home")}
-    runner, task = TaskRunner(tmp_path, settings), Task(tmp_path / "predict-1")
+    runner, task = TaskRunner(tmp_path, settings), SavedTask(tmp_path / "predict-1")
     runner.start(Predict(number=1), tmp_path / "upload")
     with pytest.raises(HydraError, match="already under way"):
         runner.start(Predict(number=1))
@@ -98,4 +98,4 @@ def test_a_task_whose_workers_die_fails_in_the_end(tmp_path: Path, monkeypatch: 
     install_model(tmp_path, "import os; os._exit(9)")
     runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
     runner.start(Predict(number=1, texts=["a"]))
-    assert "stopped unexpectedly" in wait_for_end(runner, Task(tmp_path / "predict-1")).error
+    assert "stopped unexpectedly" in wait_for_end(runner, SavedTask(tmp_path / "predict-1")).error
