@@ -39,7 +39,7 @@ from torch.nn import functional
 
 from benchmarks.support import result
 from hydra_node.compute.exact.seeding import seeded
-from hydra_node.compute.exact_trainer import ExactTrainer
+from harness.exact_trainer import ExactTrainer
 from hydra_node.compute.spec import AdamWSpec
 
 MODE = result.Mode.LOCAL

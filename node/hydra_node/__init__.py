@@ -1,7 +1,6 @@
 """Hydra: decentralized training on untrusted machines and data.
 
 Use a `Client` to buy or sell data and training, or `Swarm` to train from your own loop with peers you trust.
-`ExactTrainer` trains in one process, with the same bits on every machine.
 
 Each package imports only from those below it:
 
@@ -49,9 +48,6 @@ if TYPE_CHECKING:
     from hydra_node.client.volunteer import Volunteer as Volunteer
     from hydra_node.client.volunteer import VolunteerStatus as VolunteerStatus
     from hydra_node.compute.exact.seeding import seeded as seeded
-    from hydra_node.compute.exact_trainer import ExactTrainer as ExactTrainer
-    from hydra_node.compute.spec import AdamWSpec as AdamWSpec
-    from hydra_node.compute.spec import SgdSpec as SgdSpec
     from hydra_node.daemon.activity import Activity as Activity
     from hydra_node.daemon.earnings import Earning as Earning
     from hydra_node.dashboard.service import run_dashboard as run_dashboard

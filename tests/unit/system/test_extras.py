@@ -28,7 +28,7 @@ for package in sys.argv[1:]:
 import hydra_node.roles.verifier, hydra_node.roles.sponsor.jobs.follow
 import hydra_validator.cli, hydra_validator.audit.judge  # a trainer may have to appeal
 try:
-    hydra_node.ExactTrainer
+    hydra_node.seeded
 except HydraError as error:
     print(error)
 """

@@ -1,4 +1,4 @@
-"""Reproducible training in one process, without a network or a chain."""
+"""Exact training of any module in one process, with which the tests and a benchmark examine the arithmetic alone."""
 
 from collections.abc import Mapping, Sequence
 from typing import Self
@@ -26,16 +26,6 @@ class ExactTrainer:
 
     Create it with `of`. The module's trainable parameters are updated in place, so it can be evaluated or saved as
     usual at any time. Its other tensors must not change.
-
-    Example:
-        >>> with hydra_node.seeded(0):
-        ...     model = nn.Linear(4, 3)
-        >>> def loss(model, batch):
-        ...     return nn.functional.cross_entropy(model(batch["x"]), batch["y"], reduction="none")
-        >>> trainer = ExactTrainer.of(model, loss, AdamWSpec(lr=0.01), steps=100)
-        >>> for batch in batches:
-        ...     trainer.step(batch)
-        >>> trainer.digest()
 
     Attributes:
         parameters: All trainable weights as one float32 vector, of which the module's parameters are views.
@@ -94,19 +84,9 @@ class ExactTrainer:
             threads: The CPU threads to use; by default as many as torch does.
 
         Raises:
-            UnsupportedModelError: The module has no trainable parameter, or one that is not float32 on the CPU.
             SelfTestError: This machine's arithmetic is wrong.
-            TypeError: The optimizer is one of torch's.
         """
-        if not isinstance(optimizer, OptimizerSpec):
-            raise TypeError(f"the optimizer is a {type(optimizer).__name__}; expected hydra_node.AdamWSpec or SgdSpec")
         trainable = _trainable(module)
-        if {(each.dtype, each.device.type) for each in trainable.values()} != {(torch.float32, "cpu")}:
-            raise UnsupportedModelError(
-                "the model cannot be trained exactly",
-                expected="parameters that require grad, all of them float32 and on the CPU",
-                remedy="call .float().cpu(), and unfreeze some layers",
-            )
         refuse_gradient_hooks(module)
         threads = threads or torch.get_num_threads()
         _, frozen = tracing.state(module)
@@ -130,16 +110,8 @@ class ExactTrainer:
 
         Raises:
             UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
-            UnsupportedModelError: There is no batch, the loss has the wrong shape, other parameters require grad
-                than at the start, or the step would not be torch's. The weights are unchanged.
-            TypeError: A batch is not a mapping of tensors.
+            UnsupportedModelError: The loss has the wrong shape, or the step would not be torch's.
         """
-        if not batches:
-            raise UnsupportedModelError("step() received no batch")
-        if _trainable(self._module).keys() != self._shapes.keys():
-            raise UnsupportedModelError(
-                "parameters were frozen or unfrozen during training", remedy="create another ExactTrainer"
-            )
         graphs = [self._graph(batch) for batch in batches]
         sizes = [graph.inputs["weight"].shape[0] for graph in graphs]
         keys = blake3(f"{self._seed} {self.steps_done}".encode()).digest(4 * sum(sizes))
@@ -167,7 +139,6 @@ class ExactTrainer:
         return self_test.digest(self.parameters)
 
     def _graph(self, batch: tracing.Batch) -> Graph:
-        _check_batch(batch)
         modes = tuple(layer.training for layer in self._module.modules())
         signature = (modes, *((name, tensor.shape, tensor.dtype) for name, tensor in batch.items()))
         if signature not in self._graphs:
@@ -206,12 +177,6 @@ class ExactTrainer:
         self._can_split = True
 
 
-def _check_batch(batch: object) -> None:
-    if not isinstance(batch, Mapping):
-        raise TypeError(f'the batch is a {type(batch).__name__}; expected named tensors, such as {{"x": x, "y": y}}')
-    for name, value in batch.items():
-        if not isinstance(value, torch.Tensor):
-            raise TypeError(f"{name!r} in the batch is a {type(value).__name__}; expected a tensor")
 
 
 def _trainable(module: nn.Module) -> dict[str, nn.Parameter]:
