@@ -1,6 +1,5 @@
 """The `hydra-validator` command line."""
 
-from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -8,15 +7,8 @@ import typer
 from hydra_node.cli.console import entry
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.groups import WITH_ANNOUNCE
-from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.scoring import show_coverage
 from hydra_node.client.client import Client
-from hydra_node.datasets.readers import ReadOptions
-from hydra_node.events import Busy
-from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.roles.contributor.workflow import warn_of_languages
 from hydra_node.roles.participant.escrow import appeal_round
-from hydra_node.session.node import WalletNode
 from hydra_validator import api
 from hydra_validator.api import ValidatorOptions
 
@@ -35,43 +27,6 @@ def run(options: ValidatorOptions, client: Annotated[Client, WITH_ANNOUNCE]) -> 
     Example: hydra-validator run --wallet me --stake 400
     """
     api.run(client, **vars(options)).wait()
-
-
-@app.command()
-def score(
-    submissions: Annotated[list[Path], typer.Argument(help="Data to score, in the order of commitment.")],
-    *,
-    campaign: Annotated[int, typer.Option(min=1, help="Campaign ID.")],
-    show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
-    invited: Annotated[bool, typer.Option("--invited", help="Score as if the sponsor had invited you.")] = False,
-    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, without=("label_kind", "drop", "scale", "personal_data"))],
-    client: Client,
-    output: Output,
-) -> None:
-    """Score local files as a campaign would, without paying a bond or uploading anything.
-
-    Example: hydra-validator score --campaign 1 my-photos
-    """
-    from hydra_validator.campaign.local import LocalCampaign
-
-    standing = Standing.INVITED if invited else Standing.STRANGER
-    session = client.session
-    reader = session.reader
-    output.report(Busy("waiting for the campaign's reference and models"))
-    dry_run = session.run(lambda _: LocalCampaign.fetch(reader, WalletNode(session), campaign, output.note))
-    lots = [dry_run.read(path, columns, output.note) for path in submissions]
-    for lot in lots:
-        warn_of_languages(output.note, lot.path, dry_run.view, lot.items, dry_run.languages)
-    output.note(f"scoring {len(dry_run.reference) + sum(len(lot.items) for lot in lots):,} items")
-    output.report(Busy("waiting for the scores"))
-    results, coverage = dry_run.describe(lots, standing)
-    for result in results:
-        rejected = result.pop("rejected_items", [])
-        output.details("submission", result)
-        if show_items:
-            output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
-    if dry_run.wants:
-        show_coverage(output, coverage)
 
 
 @app.command()

@@ -106,9 +106,6 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     assert TITLE in run_in(home, *listing).stdout
     shown = run_in(home, *showing[:-1], campaign).stdout
     assert f"title: {TITLE}" in shown and "commit until: " in shown
-    environment = {**os.environ, "HYDRA_HOME": str(home)}
-    checking = [sys.executable, "-m", "hydra_validator", "score", "--campaign", campaign, "my-digits.npz", "--items"]
-    assert "pay share: 1.0" in subprocess.check_output(checking, cwd=home, env=environment, text=True)
     with run_confirmed(home, [campaign if word == "1" else word for word in submitting], ends=True) as lines:
         assert_prints(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}', bond 2 HYDRA, fee", "you may go offline")
     assert "revealed" in run_in(home, *looking).stdout

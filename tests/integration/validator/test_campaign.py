@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -18,6 +14,8 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import claim_job, final_result
+from hydra_node.roles.participant.documents import fetch_policy
+from hydra_validator.campaign.sandboxed import load_reference
 from hydra_validator.committee.judge import Opinion, Services
 from hydra_validator.scoring.report import verify as verify_report
 from hydra_validator.validator import verify
@@ -45,18 +43,12 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, grace_seconds=WINDOW)
 
 
-def run_score(world: World, validator: ValidatorProcess, campaign: int, file: Path) -> dict[str, Any]:
-    """Run `hydra-validator score` on a file, with a validator as the only peer."""
-    command = [
-        *(sys.executable, "-m", "hydra_validator", "score", "--campaign", str(campaign), str(file), "--json"),
-        *("--bootstrap", str(validator.events("validator_started")[-1]["listen"])),
-        *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
-    ]
-    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "visitor")}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+async def fetch_inputs(world: World, validator: ValidatorProcess, campaign: int) -> None:
+    """Fetch a campaign's policy and reference on a new node, with a validator as the only peer."""
+    peer = str(validator.events("validator_started")[-1]["listen"])
+    async with Host.start(world.folder / "visitor", bootstrap=[peer]) as visitor:
+        policy = await fetch_policy(world.client("honest"), visitor, campaign)
+        assert await asyncio.to_thread(load_reference, visitor.ipfs, policy)
 
 
 def restart_with_stale_secret(validator: ValidatorProcess, data: Path, restore_secret: Callable[[], None]) -> None:
@@ -79,7 +71,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
             await validator.wait_for("staked")
         sponsor_client = world.client("sponsor")
         opened = await open_campaign(world, host)
-        campaign, files = opened.id, opened.files
+        campaign = opened.id
         submissions = await asyncio.gather(
             *(opened.submitter(host, name).contribute(opened.data(name), wait=False) for name in NAMES[1:3])
         )
@@ -116,7 +108,6 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the stale ballot", monitor=honest[0])
         assert (await verify(Services.create(host, sponsor_client, quiet), campaign))[1] is Opinion.HOLDS
     # The sponsor and contributors are offline, so the validators must serve the data.
-    facts = await asyncio.to_thread(run_score, world, honest[0], campaign, files["honest"])
-    assert facts["accepted"] >= 0.9 * 120
+    await fetch_inputs(world, honest[0], campaign)
     assert [validator.stop() for validator in honest] == [130, 130]
     await asyncio.to_thread(assert_projection_matches_contracts, sponsor_client)

@@ -6,12 +6,11 @@ breaks the scorer thus costs only its own contributor.
 
 import hashlib
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import cache, cached_property, partial
 from pathlib import Path
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from hydra_node.compute.engine.kernels import compile_kernels
@@ -352,7 +351,7 @@ class _SandboxedChecker:
     def _meter(self) -> "ClipMeter":
         from hydra_validator.scoring.sound.measures import ClipMeter  # needs the validator extra
 
-        return ClipMeter.load(_read_models(self.ipfs, self.policy, {}).get("encoder", {}), self.policy.languages)
+        return ClipMeter.load(_read_models(self.ipfs, self.policy).get("encoder", {}), self.policy.languages)
 
 
 @cache
@@ -399,17 +398,17 @@ def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
     return prompts
 
 
-def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes] = MappingProxyType({})) -> Models:
-    """Build a policy's models, if they are trusted. Blocks while it fetches the files that are not `known` by CID.
+def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> Models:
+    """Build a policy's models, if they are trusted. Blocks while it fetches their files.
 
     Raises StorageError or UnsupportedModelError.
     """
-    return Models.load(_read_models(ipfs, policy, known), policy.view.modality)
+    return Models.load(_read_models(ipfs, policy), policy.view.modality)
 
 
-def _read_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes]) -> dict[str, dict[str, bytes]]:
+def _read_models(ipfs: IpfsClient, policy: CampaignPolicy) -> dict[str, dict[str, bytes]]:
     files: dict[str, dict[str, bytes]] = {
-        role: {name: known.get(cid) or ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
+        role: {name: ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
         for role, model in policy.models.items()
     }
     require_trusted(files)

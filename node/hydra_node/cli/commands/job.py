@@ -1,5 +1,6 @@
 """`hydra-node job`: manage training jobs. `wait`, `cancel` and `show` also take the number of a campaign."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -10,13 +11,13 @@ from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import COLUMN_MAPPING, NumberArgument, reject_conflicts
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.plain import plain_fields
-from hydra_node.cli.console.scoring import show_coverage
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
+from hydra_node.protocol.campaigns.coverage import Coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.campaign_status import CampaignStatus
 from hydra_node.roles.participant.job_status import JobStatus
@@ -102,7 +103,17 @@ def _print_campaign(session: Session, output: Output, status: CampaignStatus) ->
         rows = [[getattr(each, name) for name in columns] for each in invitations]
         output.table("invitations", columns, rows, "")
     if status.policy:
-        show_coverage(output, status.coverage)
+        _print_coverage(output, status.coverage)
+
+
+def _print_coverage(output: Output, coverage: Sequence[Coverage]) -> None:
+    """Print a table of groups. Before scoring, it has only what is wanted and what the reference set covers."""
+    columns = ["group", "extra_percent", "reference"]
+    if any(row.submitted is not None for row in coverage):
+        columns += ["submitted", "accepted", "accepted_percent"]
+    output.table("groups", columns, [[getattr(row, name) for name in columns] for row in coverage], "no groups")
+    if any(row.extra_percent for row in coverage):
+        output.note("only invited contributors earn the extra percent")
 
 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:

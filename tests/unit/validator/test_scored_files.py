@@ -1,48 +1,66 @@
-"""`hydra-validator score` tells contributors what a campaign would accept, and why."""
+"""What a campaign accepts of the files that contributors submit, and why it rejects the rest."""
 
 import json
 import struct
-from dataclasses import replace
+from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 from string import ascii_lowercase
-from typing import Any
-from unittest.mock import AsyncMock, patch
+from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
-from typer.testing import CliRunner
 
 from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.coverage import describe_groups
+from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.protocol.campaigns.reading import complete_items, infer_columns, to_items
 from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.campaigns.wants import WantedGroup, parse_wants
+from hydra_node.roles.contributor.workflow import warn_of_languages
 from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
 from hydra_node.roles.sponsor.campaigns.reference import note_duplicates
-from hydra_node.session.session import Session
-from hydra_validator.campaign.local import LocalCampaign
-from hydra_validator.cli import app
+from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.commands import save
 
 
-def campaign_of(reference: Path | str, *wants: str) -> LocalCampaign:
-    """Return a campaign without pretrained models, as `campaign create` would derive it from a reference set."""
+class Campaign(NamedTuple):
+    """What a campaign without pretrained models scores against."""
+
+    view: RowView
+    reference: list[items.Item]
+    wants: Sequence[WantedGroup] = ()
+    prompts: Prompts | None = None
+
+    def read(self, path: Path) -> tuple[items.Item, ...]:
+        with open_table(path, ReadOptions(), print) as table:
+            return tuple(item for _, item in complete_items(table, self.view))
+
+    def score(self, *paths: Path) -> CampaignScore:
+        lots = [RevealedSubmission(number, str(path), self.read(path)) for number, path in enumerate(paths)]
+        return score_campaign(self.reference, lots, self.view, seed=0, wants=self.wants, prompts=self.prompts)
+
+
+def campaign_of(reference: Path | str, *wants: str) -> Campaign:
+    """Return the campaign that `campaign create` would derive from a reference set."""
     with open_table(reference, ReadOptions(), print) as table:
         view = RowView(infer_columns(table, wants=wants))
-        return LocalCampaign(view, to_items(table, view.columns), wants=parse_wants(wants, view))
+        return Campaign(view, to_items(table, view.columns), parse_wants(wants, view))
 
 
-def run_score(campaign: LocalCampaign, *arguments: object) -> str:
-    """Run the command as if the chain and the peers had `campaign`, and return what it prints."""
-    with patch.object(Session, "reader", None), patch.object(LocalCampaign, "fetch", AsyncMock(return_value=campaign)):
-        return CliRunner().invoke(app, ["score", "--campaign=1", *map(str, arguments)], catch_exceptions=False).stdout
-
-
-def score(campaign: LocalCampaign | Path | str, *arguments: object) -> list[dict[str, Any]]:
-    """Return the JSON events for a campaign, or for the campaign of a reference set."""
-    chosen = campaign if isinstance(campaign, LocalCampaign) else campaign_of(campaign)
-    return [json.loads(line) for line in run_score(chosen, *arguments, "--json").splitlines()]
+def score(campaign: Campaign | Path | str, *paths: Path) -> list[dict[str, Any]]:
+    """Return the outcome of each file in a campaign, or in the campaign of a reference set."""
+    scored = (campaign if isinstance(campaign, Campaign) else campaign_of(campaign)).score(*paths)
+    return [
+        {
+            "accepted": sum(each.accepted),
+            "pay_share": each.score / max(1, scored.score),
+            "rejected": dict(Counter(filter(None, each.reasons))),
+        }
+        for each in scored.submissions
+    ]
 
 
 def write_lines(path: Path, rows: list[dict[str, Any]]) -> Path:
@@ -63,11 +81,10 @@ def conversation(prompt: str, reply: str, system: str = "Be brief.") -> dict[str
 
 
 @pytest.mark.slow
-def test_contributors_see_their_share_and_reasons(tmp_path: Path) -> None:
+def test_copies_of_the_reference_earn_nothing(tmp_path: Path) -> None:
     reference, honest = save(tmp_path / "reference.npz", 0, 300), save(tmp_path / "honest.npz", 300, 400)
-    first, _, second, listed = score(reference, honest, save(tmp_path / "copy.npz", 0, 50), "--items")
-    assert first["pay_share"] == 1 and second["accepted"] == 0
-    assert len(listed["items"]) == 50 and second["rejected"]["exact-duplicate"] >= 45
+    first, second = score(reference, Path(honest), Path(save(tmp_path / "copy.npz", 0, 50)))
+    assert first["pay_share"] == 1 and second["accepted"] == 0 and second["rejected"]["exact-duplicate"] >= 45
 
 
 @pytest.mark.slow
@@ -141,11 +158,12 @@ def test_a_row_with_another_category_is_a_copy(tmp_path: Path) -> None:
 
 def test_wanted_groups_are_counted(tmp_path: Path) -> None:
     reference, honest = save(tmp_path / "reference.npz", 0, 100), save(tmp_path / "honest.npz", 100, 130)
-    outcome, groups = score(campaign_of(reference, "class!=3 +10%"), honest)
-    wanted, *classes = groups["items"]
-    assert (wanted["extra_percent"], wanted["reference"]) == (10, 88)
-    assert wanted["submitted"] == sum(row["submitted"] for row in classes if row["group"] != "3")
-    assert sum(row["accepted"] for row in classes) == outcome["accepted"]
+    campaign = campaign_of(reference, "class!=3 +10%")
+    scored = campaign.score(Path(honest))
+    wanted, *classes = describe_groups(campaign.view, campaign.wants, scored.groups)
+    assert (wanted.extra_percent, wanted.reference) == (10, 88)
+    assert wanted.submitted == sum(row.submitted or 0 for row in classes if row.group != "3")
+    assert sum(row.accepted or 0 for row in classes) == sum(scored.submissions[0].accepted)
 
 
 def test_duplicates_in_the_reference_are_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -161,17 +179,10 @@ def test_contributors_are_warned_of_an_undeclared_language(tmp_path: Path, is_de
     german = [{"text": "Der Zug, der heute Morgen abfahren sollte, hat schon wieder eine Stunde Verspätung"}]
     files = write_lines(tmp_path / "a.jsonl", english), write_lines(tmp_path / "b.jsonl", german + english[:2])
     languages = ("en", "de") if is_declared else ("en",)
-    printed = run_score(replace(campaign_of(files[0]), languages=languages), files[1])
-    assert (f"1 of the 3 texts in {files[1]} seem to be in another language, such as de" in printed) != is_declared
-
-
-def test_a_rejected_item_is_named_by_its_place_in_the_file(tmp_path: Path) -> None:
-    texts = [{"text": prompt} for prompt, _ in exchanges(60)]
-    too_long = {"text": "word " * 1000}
-    reference = write_lines(tmp_path / "a.jsonl", texts[:40])
-    lot = write_lines(tmp_path / "b.jsonl", [too_long, texts[0], *texts[40:]])
-    _, listed = score(reference, lot, "--items")
-    assert listed["items"][0] == {"item": f"{lot}, line 2", "reason": "exact-duplicate"}
+    campaign = campaign_of(files[0])
+    notes: list[str] = []
+    warn_of_languages(notes.append, "b.jsonl", campaign.view, campaign.read(files[1]), languages)
+    assert ("1 of the 3 texts in b.jsonl seem to be in another language, such as de" in "".join(notes)) != is_declared
 
 
 def test_only_fitting_answers_to_posted_prompts_are_accepted(tmp_path: Path) -> None:
@@ -184,5 +195,5 @@ def test_only_fitting_answers_to_posted_prompts_are_accepted(tmp_path: Path) -> 
     campaign = campaign_of(reference)
     with open_table(prompts, ReadOptions(by_line=True), print) as table:
         posted = read_prompts(table, campaign.view, campaign.reference)
-    results = score(replace(campaign, view=posted.view, prompts=posted), *lots)
+    results = score(campaign._replace(view=posted.view, prompts=posted), *lots)
     assert [result["accepted"] for result in results] == [30, 30, 0, 0]
