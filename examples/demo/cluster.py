@@ -21,6 +21,7 @@ import tomlkit
 
 from examples.demo import brownie, facts
 from examples.demo.supervision import Listener, Supervisor, all_cores_for_torch
+from examples.demo.waiting import wait_until
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
@@ -28,7 +29,7 @@ from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet import chains, network_file

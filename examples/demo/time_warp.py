@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 
+from examples.demo.waiting import ChainTimeNotReachedError, wait_until
 from hydra_node.chain.bindings.events import (
     BallotCommitted,
     BallotRevealed,
@@ -15,7 +16,7 @@ from hydra_node.chain.bindings.events import (
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.poller import FASTEST_SECONDS
-from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError
 
 CONFIRM_SECONDS = 30.0

@@ -8,13 +8,14 @@ from pathlib import Path
 import pytest
 from eth_utils.address import to_checksum_address
 
+from examples.demo.waiting import ChainTimeNotReachedError, wait_until
 from hydra_node.chain.abi.artifacts import load, names
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened, JobUpdated, Staked, Transfer, WithdrawRequested
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.enums import Kind, Role, State
-from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError
 from hydra_node.chain.wallet.keystore import Wallet

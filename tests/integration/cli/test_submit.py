@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from examples.demo.waiting import wait_until
 from hydra_node import Client, Config, events
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.devnet import network_file
 from tests.support.chain.history import wait_for_event
 from tests.support.commands import PASSWORD, TITLE, Command, client_of, run_in, save, started, until

@@ -14,12 +14,13 @@ import pytest
 import requests
 from eth_account import Account
 
+from examples.demo.waiting import wait_until
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, creation_address, deploy, fund
 from hydra_node.chain.contracts.verification import verify
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import (

@@ -9,9 +9,10 @@ import pytest
 
 from examples.demo import time_warp
 from examples.demo.time_warp import TimeWarp
+from examples.demo.waiting import wait_until
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
 from tests.support.chain.backends import BACKENDS
 

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from examples.demo.waiting import wait_until
 from harness.networks import NamespacesUnavailableError, Switch
 from hydra_node import CampaignRequest, Client, HydraError, JobRequest, TrainingOptions
 from hydra_node.chain.bindings.events import BondSettled, Committed, JobOpened, Revealed, Seated, TrainerBanned
@@ -19,7 +20,7 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.enums import Role, State
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.hosting import server
 from hydra_node.hosting.services import spare_resources
