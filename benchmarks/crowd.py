@@ -38,8 +38,9 @@ from benchmarks.support import lockstep_swarm, result, swarm_time
 from benchmarks.support.virtual_committee import Simulation
 from harness import recognizers
 from harness.offline import offline_ipfs
+from harness.single_process import EvalResult
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.compute.engine.evaluate import EvalResult, checkpoint_buffers, score_samples
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, score_samples
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec

@@ -1,18 +1,33 @@
 """Single-process reference training and evaluation, for comparison with a swarm's result."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.evaluate import (
-    EvalResult,
-    score_samples,
-)
-from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.evaluate import score_samples
+from hydra_node.compute.engine.model import FlatModel, Score
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Vector
+
+
+class EvalResult(NamedTuple):
+    """The mean loss per target, and the fraction of targets predicted correctly (0 if the program does not count)."""
+
+    loss: float
+    accuracy: float
+
+    @classmethod
+    def of(cls, scores: Iterable[Score]) -> "EvalResult":
+        """Average over the labels or tokens of several batches."""
+        loss = correct = targets = 0.0
+        for score in scores:
+            loss += score.loss
+            correct += score.correct
+            targets += score.targets
+        return cls(loss / max(1.0, targets), correct / max(1.0, targets))
 
 
 class BaselineResult(NamedTuple):

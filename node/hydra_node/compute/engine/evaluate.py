@@ -1,8 +1,7 @@
 """A job's result: how good its weights are, and the file in which they are published."""
 
 import json
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Iterator
 
 import numpy as np
 
@@ -16,23 +15,6 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import MAX_SPEC_BYTES
 
 _SORTED_MICRO_BATCHES = 16  # read at once, so that samples of similar length can share a micro-batch
-
-
-class EvalResult(NamedTuple):
-    """The mean loss per target, and the fraction of targets predicted correctly (0 if the program does not count)."""
-
-    loss: float
-    accuracy: float
-
-    @classmethod
-    def of(cls, scores: Iterable[Score]) -> "EvalResult":
-        """Average over the labels or tokens of several batches."""
-        loss = correct = targets = 0.0
-        for score in scores:
-            loss += score.loss
-            correct += score.correct
-            targets += score.targets
-        return cls(loss / max(1.0, targets), correct / max(1.0, targets))
 
 
 def score_samples(model: FlatModel, samples: SampleSource) -> Iterator[Score]:

@@ -163,10 +163,6 @@ class FlatModel(Model):
         """Return all inputs of a micro-batch's graphs except the frozen ones. The weights are views, not copies."""
         return self._state | batch.inputs
 
-    def score(self, samples: Samples) -> Score:
-        """Run the evaluation graphs, which have no dropout, and sum their outputs over the samples."""
-        return Score(*np.array([(0.0, 0.0, 0.0), *self.score_each(samples)]).sum(axis=0).tolist())
-
     def score_each(self, samples: Samples) -> Iterator[Score]:
         """Yield the outputs of the evaluation graphs for each sample, in the order of the micro-batches."""
         batches = list(self.program.micro_batches(samples))

@@ -74,7 +74,8 @@ def test_dropout_differs_between_epochs_and_is_off_in_evaluation() -> None:
     model, one = FlatModel.of(digits_program(dropout=0.3)), DATA.head(1)
     first, second = (one.draw(Sampler(5, 1), [(epoch, epoch + 1)]) for epoch in range(2))
     assert not np.array_equal(model.gradient(first).vector, model.gradient(second).vector)
-    assert model.score(first) == model.score(second) == FlatModel.of(digits_program()).score(first)
+    without_dropout = list(FlatModel.of(digits_program()).score_each(first))
+    assert list(model.score_each(first)) == list(model.score_each(second)) == without_dropout
 
 
 def test_threads_the_reference_and_separate_micro_batches_give_the_same_bits() -> None:

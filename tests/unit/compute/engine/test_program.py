@@ -344,4 +344,4 @@ def test_an_admitted_program_takes_no_more_memory_than_was_counted(changes: Call
     program = reload(changes())
     counted = state_bytes(program.spec, vectors=0) + working_bytes(program)
     overhead = 1 << 20  # Python's objects, and each thread's scratch space
-    assert 16 << 20 < peak_bytes(lambda: FlatModel.of(program).score(texts(8))) <= counted + overhead
+    assert 16 << 20 < peak_bytes(lambda: list(FlatModel.of(program).score_each(texts(8)))) <= counted + overhead
