@@ -38,7 +38,7 @@ from sklearn.model_selection import KFold, cross_val_predict
 from benchmarks.support import result
 from harness import lots, shifts
 from harness.campaign_trial import LOT, REFERENCE, Trial, load_models
-from harness.lots import Corpus, Lot
+from harness.lots import Corpus, Lot, with_label
 from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
@@ -168,10 +168,10 @@ class MeasuredTrial(Trial):
             foreign = self.dishonest["off-topic"]
             guesses = LogisticRegression(max_iter=500).fit(*self.embed(self.reference)).predict(self.embed(foreign)[0])
             attackers["off-topic, one label"] = [
-                self.corpus.view.with_label(item, self.corpus.view.label(self.honest[0])) for item in foreign
+                with_label(self.corpus.view, item, self.corpus.view.label(self.honest[0])) for item in foreign
             ]
             attackers["off-topic, likeliest labels"] = [
-                self.corpus.view.with_label(item, int(label)) for item, label in zip(foreign, guesses, strict=True)
+                with_label(self.corpus.view, item, int(label)) for item, label in zip(foreign, guesses, strict=True)
             ]
         yield from self.pay(attackers, self.honest)
 

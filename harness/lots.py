@@ -13,14 +13,26 @@ import numpy as np
 from PIL import Image, ImageFilter
 
 from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.datasets.readers.table import Table, open_table
+from hydra_node.protocol.campaigns.reading import infer_columns, located_items
 from hydra_node.protocol.campaigns.view import RowView
 
 Lot = list[Item]
 MAX_SIDE = 64
+
+
+def to_items(table: Table, columns: Sequence[Column]) -> Lot:
+    """Convert a table to a campaign's items, as `located_items` does."""
+    return [item for _, item in located_items(table, columns)]
+
+
+def with_label(view: RowView, item: Item, label: int) -> Item:
+    """Return an item with another class, given by its index."""
+    assert view.class_column is not None
+    return items.encode(view.columns, view.cells(item) | {view.class_column.name: view.class_names[label]})
 
 
 @dataclass(frozen=True)
@@ -67,7 +79,7 @@ class Corpus:
 
     def relabel(self, lot: Sequence[Item], labels: Iterable[int]) -> Lot:
         """Give each item another class."""
-        return [self.view.with_label(item, int(label)) for item, label in zip(lot, labels, strict=True)]
+        return [with_label(self.view, item, int(label)) for item, label in zip(lot, labels, strict=True)]
 
     def edit(self, lot: Sequence[Item], change: Callable[[Any], Any]) -> Lot:
         """Change the content of each item, and keep its label."""
@@ -76,7 +88,7 @@ class Corpus:
 
 def mislabel(view: RowView, lot: Sequence[Item], random: np.random.Generator) -> Lot:
     classes = view.classes
-    return [view.with_label(item, (view.label(item) + int(random.integers(1, classes))) % classes) for item in lot]
+    return [with_label(view, item, (view.label(item) + int(random.integers(1, classes))) % classes) for item in lot]
 
 
 def dishonest_lots(

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from harness.lots import to_items
 from hydra_node.chain.bindings.events import Committed, Invited, Revealed
 from hydra_node.datasets import audio, items
 from hydra_node.datasets.campaign_manifest import Manifest
@@ -17,7 +18,7 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.protocol.campaigns.checks import CheckedItem, CheckedSubmission
 from hydra_node.protocol.campaigns.quality import ClipMeasures
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.sponsor.campaigns.review import intake

@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
+from harness.lots import to_items
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.contributor.submit import PreparedSubmission, prepare_items
 

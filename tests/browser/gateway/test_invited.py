@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Request, expect
 
+from harness.lots import to_items
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.datasets.items import pack
 from hydra_node.datasets.readers import ReadOptions
@@ -15,7 +16,7 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.roles.participant.invitation_links import key_of, new_link

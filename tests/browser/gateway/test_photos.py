@@ -15,6 +15,7 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Page, expect
 
+from harness.lots import to_items
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
@@ -28,7 +29,7 @@ from hydra_node.gateway.data.uploads import HEADER
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.terms import Offer

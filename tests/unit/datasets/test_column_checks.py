@@ -7,10 +7,11 @@ import shlex
 
 import pytest
 
+from harness.lots import to_items
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.roles.sponsor.jobs import training_data

@@ -11,12 +11,13 @@ from typing import Any, NamedTuple
 import numpy as np
 import pytest
 
+from harness.lots import to_items
 from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.coverage import describe_groups
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.reading import complete_items, infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, parse_wants
 from hydra_node.roles.contributor.workflow import warn_of_languages

@@ -72,16 +72,12 @@ def infer_columns(
     return tuple(columns)
 
 
-def to_items(table: Table, columns: Sequence[Column]) -> list[items.Item]:
-    """Convert a table to a campaign's items, matching columns and classes by name and shrinking images.
-
-    A row with too long a text, name or recording is reported and left out. Any other fault raises InvalidDataError.
-    """
-    return [item for _, item in located_items(table, columns)]
-
-
 def located_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, items.Item]]:
-    """Like `to_items`, with each item's file and row."""
+    """Convert a table to a campaign's items, each with its file and row.
+
+    Columns and classes are matched by name, and images are shrunk. A row with too long a text, name or recording is
+    reported and left out. Any other fault raises InvalidDataError.
+    """
     if table.count > items.MAX_ITEMS:
         raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {items.MAX_ITEMS:,}")
     matched = _match_columns(table, columns)

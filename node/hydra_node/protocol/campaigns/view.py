@@ -151,11 +151,6 @@ class RowView:
         """Return the class indices (n,) of `n` items."""
         return np.array([self.label(item) for item in found], np.int64)
 
-    def with_label(self, item: Item, label: int) -> Item:
-        """Return an item with another class, given by its index. There must be a `class_column`."""
-        assert self.class_column is not None
-        return items.encode(self.columns, self.cells(item) | {self.class_column.name: self.class_names[label]})
-
     def content(self, item: Item) -> bytes:
         """Return the bytes that an item shares with its exact copies, whatever labels and groups those claim."""
         if any(column.kind == "messages" for column in self.content_columns):

@@ -7,13 +7,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.lots import to_items
 from hydra_node.datasets import images, items
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.datasets.sharded import DatasetReader, open_dataset
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants

@@ -6,13 +6,14 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from harness.lots import to_items
 from hydra_node import CampaignRequest, HydraError
 from hydra_node.datasets import audio
 from hydra_node.datasets.items import Cells
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.contributor.prompts import check_answers
 from hydra_node.roles.sponsor.campaigns.prompts import read_prompts

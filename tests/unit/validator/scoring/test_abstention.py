@@ -7,6 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from harness.lots import with_label
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns import languages
@@ -51,13 +52,13 @@ def prices(entry: SubmissionScore) -> float:
 
 
 def with_thin_labels(lot: Sequence[Item]) -> list[Item]:
-    return [VIEW.with_label(item, 5 + place % 5) for place, item in enumerate(lot)]
+    return [with_label(VIEW, item, 5 + place % 5) for place, item in enumerate(lot)]
 
 
 @pytest.mark.parametrize("examples", [0, 3])
 def test_thin_classes_earn_the_price_but_are_no_shelter(examples: int) -> None:
     junk = [with_thin_labels(lot[:60]) for lot in (COMMON[60:], THIN[60:], CAST.submissions[2].items)]
-    diluted = THIN[120:] + [VIEW.with_label(item, (VIEW.label(item) + 1) % 5) for item in COMMON[120:150]]
+    diluted = THIN[120:] + [with_label(VIEW, item, (VIEW.label(item) + 1) % 5) for item in COMMON[120:150]]
     common, thin, *cheats = score(COMMON[:60], THIN[:60], *junk, diluted, examples=examples)
     assert not common.unchecked and len(thin.unchecked) >= 57
     assert 0.9 <= prices(thin) <= 1, "a stranger earns no bonus, although a class is wanted"
@@ -65,15 +66,15 @@ def test_thin_classes_earn_the_price_but_are_no_shelter(examples: int) -> None:
 
 
 def test_three_examples_expose_swapped_labels() -> None:
-    (swapped,) = score([VIEW.with_label(item, 5 + (VIEW.label(item) + 1) % 5) for item in THIN[:60]])
+    (swapped,) = score([with_label(VIEW, item, 5 + (VIEW.label(item) + 1) % 5) for item in THIN[:60]])
     assert swapped.score == 0
 
 
 def test_the_invited_may_contradict_the_reference_but_not_send_copies_or_noise() -> None:
-    renamed = [VIEW.with_label(item, 2) for item in COMMON if VIEW.label(item) == 1]
+    renamed = [with_label(VIEW, item, 2) for item in COMMON if VIEW.label(item) == 1]
     careless = [item for item in COMMON if VIEW.label(item) != 1]
     careless[:20] = [
-        VIEW.with_label(item, (VIEW.label(item) + 1 + place % 4) % 5) for place, item in enumerate(careless[:20])
+        with_label(VIEW, item, (VIEW.label(item) + 1 + place % 4) % 5) for place, item in enumerate(careless[:20])
     ]
     lots = THIN[:60], renamed, careless, THIN[:60], with_thin_labels(CAST.submissions[2].items)
     thin, believed, corrected, copies, noise = score(*lots, standing=Standing.INVITED)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from harness.lots import with_label
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
@@ -37,7 +38,7 @@ def test_each_account_is_paid_once_for_each_posted_prompt(examples: int) -> None
 
 def test_a_strangers_labels_are_unchecked_but_wrong_ones_are_refused_and_can_be_corrected() -> None:
     lot = cast(1).reference[100:140]
-    shifted = [VIEW.with_label(item, (VIEW.label(item) + 1) % 10) for item in lot]
+    shifted = [with_label(VIEW, item, (VIEW.label(item) + 1) % 10) for item in lot]
     wrong, right = label(100, ("a", shifted), ("a", lot), standing=Standing.STRANGER)
     assert wrong.score == 0 and len(right.unchecked) == sum(right.accepted) == 40
 

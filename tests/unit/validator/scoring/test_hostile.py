@@ -7,6 +7,7 @@ import functools
 import numpy as np
 import pytest
 
+from harness.lots import with_label
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring.score import (
@@ -89,7 +90,7 @@ def test_items_of_the_reference_are_duplicates(campaign: Cast) -> None:
 
 @pytest.mark.slow
 def test_giving_every_item_one_label_earns_nothing(campaign: Cast) -> None:
-    sevens = tuple(VIEW.with_label(item, 7) for item in campaign.submissions[4].items)
+    sevens = tuple(with_label(VIEW, item, 7) for item in campaign.submissions[4].items)
     entry = attack(campaign, sevens)
     assert entry.score == 0 and entry.reasons.count("label-mismatch") > len(sevens) / 2
 
@@ -97,7 +98,7 @@ def test_giving_every_item_one_label_earns_nothing(campaign: Cast) -> None:
 @pytest.mark.slow
 def test_a_mislabeled_early_copy_takes_nothing_from_the_owner(campaign: Cast) -> None:
     victim = campaign.submissions[0]
-    wrong = tuple(VIEW.with_label(item, (VIEW.label(item) + 1) % 10) for item in victim.items)
+    wrong = tuple(with_label(VIEW, item, (VIEW.label(item) + 1) % 10) for item in victim.items)
     result = score_campaign(
         campaign.reference, (RevealedSubmission(9, ATTACKER, wrong), *campaign.submissions[:2]), VIEW, seed=5
     )

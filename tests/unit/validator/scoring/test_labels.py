@@ -7,6 +7,7 @@ import pytest
 from sklearn.datasets import load_breast_cancer, load_digits, load_wine
 from sklearn.metrics import roc_auc_score
 
+from harness.lots import with_label
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker
@@ -37,7 +38,7 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
         items = [make_item(view, row, int(label)) for row, label in zip(features, labels, strict=True)]
         reference = [items[index] for index in known]
         encoder = fit_encoder(view, Models(), reference, seed)
-        rows = encoder.encode([view.with_label(items[i], int(label)) for i, label in zip(judged, given, strict=True)])
+        rows = encoder.encode([with_label(view, items[i], int(label)) for i, label in zip(judged, given, strict=True)])
         opinion, _ = LabelChecker.fit(encoder.encode(reference)).consult(rows)
         aurocs.append(roc_auc_score(flipped, opinion.doubt))
     assert np.mean(aurocs) >= bar
@@ -62,6 +63,6 @@ def test_a_single_wrong_label_is_not_paid() -> None:
     """One flag is within chance, so the item is not rejected."""
     campaign = cast(1)
     first, *others = campaign.submissions[0].items
-    lot = RevealedSubmission(0, "", (VIEW.with_label(first, (VIEW.label(first) + 5) % 10), *others))
+    lot = RevealedSubmission(0, "", (with_label(VIEW, first, (VIEW.label(first) + 5) % 10), *others))
     (scored,) = score_campaign(campaign.reference, [lot], VIEW, seed=1).submissions
     assert scored.buckets[0] <= 1
