@@ -10,6 +10,7 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.peerstore import read_addresses
 from hydra_node.roles.participant.diagnosis import check_network
+from tests.support.p2p.peers import request_dial_back
 from tests.support.sessions import node_in
 
 
@@ -17,7 +18,7 @@ async def test_ephemeral_peer_is_not_stored(tmp_path: Path) -> None:
     async with PeerNode.start(Identity.generate(), state_dir=tmp_path) as node:
         assert node.address is not None
         async with node_in(tmp_path, bootstrap=[str(node.address)]).ephemeral() as visitor:
-            assert not (await visitor.node.request_dial_back(node.address)).failure
+            assert not (await request_dial_back(visitor.node, node.address)).failure
             assert node.peers == (visitor.peer_id,)
         assert [finding.problem for finding in await check_network("", [str(node.address)])] == ["", "", ""]
         contacts = node.dht.contacts

@@ -10,7 +10,7 @@ from hydra_node.p2p.bulk.stream import InboundPayload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
-from tests.support.p2p.peers import address_of, peer, until
+from tests.support.p2p.peers import address_of, peer, request_dial_back, until
 
 PAYLOAD = bytes(range(256)) * 10_000
 
@@ -50,7 +50,7 @@ async def test_peers_find_each_other_and_talk_over_ipv6() -> None:
         await until(lambda: len(c.dht.contacts) == 2)
         assert await b.dht.publish("k", b"v", 600) == 2
         assert [record.value for record in await c.dht.find("k")] == [b"v"]
-        assert (await b.request_dial_back(address_of(a))).failure == "", "dial-back succeeds"
+        assert (await request_dial_back(b, address_of(a))).failure == "", "dial-back succeeds"
         await check_payload(b, c)
 
 
@@ -61,8 +61,8 @@ async def test_a_node_on_all_interfaces_joins_peers_of_both_families() -> None:
         async with peer() as one, peer(host="::1") as other:
             one.set_extra_bootstrap([old])
             other.set_extra_bootstrap([new])
-            assert not (await one.request_dial_back(old)).failure
-            assert not (await other.request_dial_back(new)).failure
+            assert not (await request_dial_back(one, old)).failure
+            assert not (await request_dial_back(other, new)).failure
             await until(lambda: len(both.dht.contacts) == 2)
             assert {contact.host for contact in both.dht.contacts} == {"127.0.0.1", "::1"}
             assert (await one.request(other.peer_id, "echo/1", b"x")).body == b"x"

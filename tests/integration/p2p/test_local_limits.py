@@ -14,7 +14,7 @@ from hydra_node.p2p.errors import PeerBusyError, RemoteError
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import manager, rate_limit, relay, tcp
 from hydra_node.p2p.transport.handshake import client_context
-from tests.support.p2p.peers import TIMEOUT, address_of, peer
+from tests.support.p2p.peers import TIMEOUT, address_of, peer, request_dial_back
 
 pytestmark = pytest.mark.skipif(sys.platform == "darwin", reason="macOS has only one loopback address")
 MEMBER, OUTSIDER = "127.0.0.2", "127.0.0.3"
@@ -82,12 +82,12 @@ async def test_requests_for_handshakes_are_charged_to_their_machine(monkeypatch:
         pretend(hub, flooder, OUTSIDER)
         pretend(hub, neighbor, MEMBER)
 
-        await flooder.request_dial_back(address_of(hub))
+        await request_dial_back(flooder, address_of(hub))
         with await flooder.transport.tunnels.open(hub.peer_id, target.peer_id):
             with pytest.raises(RemoteError, match=PeerBusyError.__name__):
                 await flooder.transport.tunnels.open(hub.peer_id, target.peer_id)
             with pytest.raises(RemoteError, match=PeerBusyError.__name__):
-                await flooder.request_dial_back(address_of(hub))
+                await request_dial_back(flooder, address_of(hub))
             await neighbor.connect(address_of(hub).circuit_to(target.peer_id))
 
 

@@ -29,7 +29,7 @@ from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import FairQueue
 from hydra_node.protocol.jobs import rendezvous
 from tests.support.events import fast_poller
-from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
+from tests.support.p2p.peers import TIMEOUT, address_of, peer, request_dial_back, until
 
 
 async def only_through(middle: PeerNode, far: PeerNode, near: PeerNode) -> None:
@@ -82,7 +82,7 @@ async def test_transfers_in_progress_survive_the_move_off_the_relay() -> None:
 async def test_relayed_peer_has_no_host_to_dial_back() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
-        result = await near.request_dial_back(address_of(middle).circuit_to(far.peer_id))
+        result = await request_dial_back(near, address_of(middle).circuit_to(far.peer_id))
         assert result.failure == "the request came through a relay"
         assert far.remote_host(near.peer_id) == near.remote_host(far.peer_id) == ""
 

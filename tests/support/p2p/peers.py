@@ -11,6 +11,7 @@ import msgspec
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity, PeerId
+from hydra_node.p2p.nat.reachability import DialBackResult
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import (
     Message,
@@ -121,3 +122,8 @@ class RawClient:
     async def _body(self) -> bytes:
         async with asyncio.timeout(TIMEOUT):
             return await self._reader.readexactly(int.from_bytes(await self._reader.readexactly(4)))
+
+
+async def request_dial_back(node: PeerNode, observer: PeerAddress) -> DialBackResult:
+    """Ask `observer` to dial `node` back on its own port."""
+    return await node.reachability.request_dial_back(observer, address_of(node).port)

@@ -18,7 +18,7 @@ from hydra_node.p2p.dht.records import PEER_PREFIX, Record
 from hydra_node.p2p.dht.service import STATE_FILE, Dht
 from hydra_node.p2p.errors import MalformedFrameError, PeerError, PeerUnreachableError, PortUnavailableError
 from hydra_node.p2p.identity import Identity, PeerId
-from hydra_node.p2p.nat.reachability import DIAL_BACK_PROTOCOL, DialBackResult, Reachability
+from hydra_node.p2p.nat.reachability import DIAL_BACK_PROTOCOL, Reachability
 from hydra_node.p2p.nat.upgrade import PUNCH_PROTOCOL, REVERSE_PROTOCOL, Upgrader
 from hydra_node.p2p.node import member_list
 from hydra_node.p2p.node.bootstrap import bootstrap_problems
@@ -275,16 +275,6 @@ class PeerNode:
     def on_disconnect(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
         """Call `callback(peer_id)` whenever a connection closes, and return a function that unregisters it."""
         return self._transport.on_disconnect(callback)
-
-    async def request_dial_back(self, address: PeerAddress) -> DialBackResult:
-        """Ask the peer at `address` to dial this node back, and return the observed IP address and any dial error.
-
-        Raises:
-            PeerError: The request failed.
-        """
-        assert self.address is not None
-        port = self._reachability.mapping.external_port or self.address.port
-        return await self._reachability.request_dial_back(address, port)
 
     async def connect(self, address: PeerAddress) -> None:
         """Dial `address` without the DHT, unless its peer is connected. Raises PeerUnreachableError."""
