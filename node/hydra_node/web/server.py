@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import ipaddress
 import logging
 import socket
 import ssl
@@ -18,7 +19,6 @@ from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler, Middleware
 
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.http_listener import is_allowed_host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.system.logs import log_refusal
@@ -312,3 +312,16 @@ class WebServer:
         """The contents of the static files by name, so that the path of a request never reaches the file system."""
         found = [path for path in self._folder.rglob("*") if path.suffix in _TYPES]
         return {path.relative_to(self._folder).as_posix(): path.read_bytes() for path in found}
+
+
+def is_allowed_host(host: str) -> bool:
+    """Return whether a Host header is safe from DNS rebinding: an IP literal, localhost, or this machine's hostname."""
+    name = host.rpartition(":")[0] if not host.endswith("]") and ":" in host else host
+    name = name.removeprefix("[").removesuffix("]").lower()
+    if name in {"localhost", socket.gethostname().lower()}:
+        return True
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

@@ -24,12 +24,11 @@ from hydra_node.ipfs.errors import (
     StorageUnavailableError,
     TooLargeError,
 )
-from hydra_node.ipfs.http_listener import MAX_CONNECTIONS
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.server import KuboRpcServer
+from hydra_node.ipfs.kubo.server import MAX_CONNECTIONS, KuboRpcServer
 from tests.support.ipfs.files import import_file
 from tests.support.ipfs.server import serving
 

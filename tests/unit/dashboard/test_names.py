@@ -8,7 +8,7 @@ import pytest
 
 from hydra_node.dashboard.service import read_web_password
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.http_listener import is_allowed_host
+from hydra_node.web.server import is_allowed_host
 
 
 @pytest.mark.parametrize(

@@ -20,13 +20,13 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.fetching import DagBudget, Fetch, FetchingReader, FetchLeaves
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError, TooLargeError
-from hydra_node.ipfs.http_listener import listen
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES
 from hydra_node.ipfs.threads import to_store_thread
 
 HOST = "127.0.0.1"
+MAX_CONNECTIONS = 256
 MAX_UPLOADED_BLOCKS = 64
 PROGRESS_SECONDS = 1.0
 
@@ -63,7 +63,7 @@ class KuboRpcServer:
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
         await self._runner.setup()
         try:
-            self._listener = await listen(self._runner, HOST, 0)
+            self._listener = await _listen(self._runner)
         except OSError as error:
             await self._runner.cleanup()
             raise StorageError(f"the storage API cannot listen on {HOST} ({error.strerror})") from error
@@ -201,3 +201,19 @@ async def _read_block(part: BodyPartReader) -> bytes:
         if len(data) > MAX_BLOCK_BYTES:
             raise TooLargeError("the block is too large", expected=f"at most {MAX_BLOCK_BYTES} bytes")
     return bytes(data)
+
+
+async def _listen(runner: web.AppRunner) -> asyncio.Server:
+    """Serve an initialized runner on a free port. Raises OSError if there is none.
+
+    aiohttp lets an idle client hold a file descriptor for an hour, so the oldest connection is closed at the limit.
+    """
+    server = runner.server
+    assert server is not None
+
+    def connection() -> asyncio.BaseProtocol:
+        for oldest in server.connections[: 1 - MAX_CONNECTIONS]:
+            oldest.force_close()
+        return server()
+
+    return await asyncio.get_running_loop().create_server(connection, HOST, 0)
