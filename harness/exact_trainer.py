@@ -1,6 +1,6 @@
 """Exact training of any module in one process, with which the tests and a benchmark examine the arithmetic alone."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Self
 
 import numpy as np
@@ -15,7 +15,7 @@ from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
 from hydra_node.compute.fidelity.comparison import WeightedBatch, comparing
 from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
 from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, unflatten
-from hydra_node.compute.spec import AdamWSpec, OptimizerSpec, SgdSpec
+from hydra_node.compute.spec import AdamWSpec, SgdSpec
 from hydra_node.errors import UnsupportedModelError
 
 _RECHECKED_STEPS = frozenset(10**power for power in range(10))  # ever rarer, so that they cost a long run little
@@ -80,7 +80,7 @@ class ExactTrainer:
             steps: The length of the learning rate schedule, in steps.
             max_grad_norm: The limit on each gradient's L2 norm; 0 disables it.
             seed: Random seed for the dropout masks.
-            device: "cpu", "auto" or "opencl:N". The module stays on the CPU in any case.
+            device: "cpu" or "opencl:N". The module stays on the CPU in any case.
             threads: The CPU threads to use; by default as many as torch does.
 
         Raises:
@@ -175,8 +175,6 @@ class ExactTrainer:
                 remedy="pass all samples of a step as one batch",
             )
         self._can_split = True
-
-
 
 
 def _trainable(module: nn.Module) -> dict[str, nn.Parameter]:

@@ -43,7 +43,7 @@ class ValidatorOptions(Options):
     annual_return: Annotated[float, Meta(ge=0, le=1_000_000)] = 5.0
     """Lowest yearly return on allocated stake, in percent."""
     device: str = "cpu"
-    """Device for audits: "cpu", "opencl:N", or "auto" for whichever is faster."""
+    """Device for audits: "cpu", or "opencl:N" for a GPU."""
     no_announce: bool = False
     """Do not publish the node's address on chain, even if it is public or the chain is local."""
 

@@ -358,7 +358,7 @@ class Client:
             stake: Top up the unallocated stake to this amount before joining. A job requires at least its `stake_wei`.
             follow: Whether to take job after job until canceled, with `stake` for all of them.
             min_pay: Skip jobs that pay less per hour. Default: 0.1 tokens.
-            device: "cpu", "opencl:N" for a GPU that `diagnose` lists, or "auto" for whichever is faster.
+            device: "cpu", or "opencl:N" for a GPU that `diagnose` lists.
             workload: A subclass of `TrainingWorkload` that replaces the computation. A wrong result costs the stake.
             **limits: Fields of `Limits` that `stake-and-train` has flags for, such as `threads=2`.
         """

@@ -172,7 +172,7 @@ def test_doctor_gives_each_device_its_verdict(monkeypatch):
         (finding,) = diagnosis.check_devices()
         assert "will not be used" in finding.found and "fails the arithmetic self-test" in finding.found
         assert not finding.problem
-        assert devices.tested_executor({}, devices.AUTO).device == CPU
+        assert devices.tested_executor({}, DEVICE).device == CPU
 
 
 async def test_trainers_on_the_device_and_on_the_cpu_are_paid_in_a_fully_audited_job(world):

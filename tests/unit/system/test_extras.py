@@ -84,8 +84,7 @@ def test_a_validator_stops_before_it_touches_the_chain(tmp_path: Path, monkeypat
         api.run(Client(Config(home=tmp_path)), stake="400")
 
 
-@pytest.mark.parametrize("device", ["auto", "opencl:0"])
-def test_a_gpu_needs_pyopencl(monkeypatch: pytest.MonkeyPatch, device: str) -> None:
+def test_a_gpu_needs_pyopencl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyopencl", None)
     with pytest.raises(HydraError, match=r"\[gpu\]"):
-        devices.require(device)
+        devices.require("opencl:0")

@@ -17,9 +17,7 @@ def stake_and_train(
     follow: Annotated[bool, typer.Option("--follow", help="Take job after job, with --stake for all.")] = False,
     stake: Annotated[str, typer.Option(help="Top up your unallocated stake to this amount before joining.")] = "",
     min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
-    device: Annotated[
-        str, typer.Option(help="Compute device: cpu, opencl:N (see doctor), or auto for the faster.")
-    ] = "cpu",
+    device: Annotated[str, typer.Option(help="Compute device: cpu, or opencl:N (see doctor).")] = "cpu",
     *,
     limits: Annotated[dict[str, Any], FlagsOf(Limits)],
     client: Annotated[Client, WITH_ANNOUNCE],

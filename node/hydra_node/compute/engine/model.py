@@ -126,7 +126,7 @@ class FlatModel(Model):
 
         Args:
             program: The job's program.
-            device: "cpu", "auto" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
+            device: "cpu" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
             threads: The CPU threads to use.
             free_bytes: The memory that is left once the program is loaded. See `spare_memory`.
 

@@ -75,7 +75,7 @@ class WorkerOptions:
 
     Attributes:
         cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by pausing between micro-batches.
-        device: Where gradients are computed: "cpu", "auto" or "opencl:N".
+        device: Where gradients are computed: "cpu" or "opencl:N".
         memory_limit: Maximum resident memory in bytes, including the sandbox; a larger job is refused.
         threads: CPU threads that compute gradients and optimizer steps.
         remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.

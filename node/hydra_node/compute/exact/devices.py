@@ -9,7 +9,6 @@ import importlib
 import logging
 import re
 import time
-import timeit
 import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -28,8 +27,6 @@ from hydra_node.system import extras
 
 logger = logging.getLogger(__name__)
 
-AUTO = "auto"
-"""The device name that selects the fastest OpenCL device, if it runs the model faster than the CPU."""
 _BENCHMARK_LENGTH = 1024
 _BENCHMARK_SECONDS = 0.04  # Windows counts CPU time in ticks of 16 ms
 
@@ -58,16 +55,16 @@ def require(requested: str) -> None:
     """Check a device's name and libraries, and test the CPU, on which any choice depends.
 
     Args:
-        requested: "cpu", "auto", or an OpenCL device such as "opencl:0".
+        requested: "cpu", or an OpenCL device such as "opencl:0".
 
     Raises:
         HydraError: The name is mistyped, or the extra `gpu` is needed and not installed.
         SelfTestError: The CPU's arithmetic is wrong.
     """
-    if not re.fullmatch(rf"{AUTO}|{CPU}|{REFERENCE}|opencl:[0-9]+", requested):
+    if not re.fullmatch(rf"{CPU}|{REFERENCE}|opencl:[0-9]+", requested):
         raise HydraError(
             f"device {requested!r} is not available",
-            expected="cpu, auto or opencl:N",
+            expected="cpu or opencl:N",
             remedy="to list this machine's, run: hydra-node doctor",
         )
     if requested not in (CPU, REFERENCE):
@@ -82,7 +79,7 @@ def require_present(requested: str) -> None:
         DeviceError: There is no such device.
     """
     require(requested)
-    if requested not in (AUTO, CPU, REFERENCE):
+    if requested not in (CPU, REFERENCE):
         _drivers().find(requested)
 
 
@@ -101,36 +98,26 @@ def tested_executor(
     if requested in (CPU, REFERENCE):
         return create(requested)
     try:
-        name = _fastest() if requested == AUTO else requested
-        _check(name)
-        return GuardedExecutor(frozen, create(name), lambda: create(CPU), must_be_faster=requested == AUTO)
+        _check(requested)
+        return GuardedExecutor(frozen, create(requested), lambda: create(CPU))
     except DeviceError as error:
         _warn(requested, error)
         return create(CPU)
 
 
 class GuardedExecutor(Executor):
-    """Runs graphs on a device until it fails, differs from the CPU or is too slow, and from then on on the CPU.
+    """Runs graphs on a device until it fails or differs from the CPU, and from then on on the CPU.
 
     Args:
         frozen: The inputs that never change.
         preferred: The executor on the device.
         create_cpu: Creates the CPU executor on demand. One that was kept beside the device's would waste its arena.
-        must_be_faster: Whether to give up the device unless it runs the first graph faster than the CPU.
     """
 
-    def __init__(
-        self,
-        frozen: Mapping[str, Frozen],
-        preferred: Executor,
-        create_cpu: Callable[[], Executor],
-        *,
-        must_be_faster: bool,
-    ) -> None:
+    def __init__(self, frozen: Mapping[str, Frozen], preferred: Executor, create_cpu: Callable[[], Executor]) -> None:
         super().__init__(frozen, preferred.device)
         self._current = preferred
         self._create_cpu = create_cpu
-        self._must_race = must_be_faster
         self._compared: weakref.WeakSet[Graph] = weakref.WeakSet()
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
@@ -165,15 +152,6 @@ class GuardedExecutor(Executor):
             raise DeviceError(
                 "its result differs from the CPU's", remedy="report this with the output of hydra-node doctor"
             )
-        if self._must_race:
-            # Both have run the graph, so neither is timed while it compiles or loads weights.
-            seconds, cpu_seconds = (_seconds(each, graph, inputs) for each in (self._current, cpu))
-            if seconds >= cpu_seconds:
-                raise DeviceError(
-                    f"it takes {seconds / cpu_seconds:.1f} times as long for this model",
-                    remedy=f"to use it nevertheless, choose the device {self.device}",
-                )
-            self._must_race = False
         self._compared.add(graph)
         for name, values in sums.items():
             totals[name][...] = values
@@ -241,19 +219,8 @@ def _check(name: str) -> None:
         raise DeviceError(error.what) from error
 
 
-def _fastest() -> str:
-    usable = [verdict for verdict in survey() if not verdict.fault]
-    if not usable:
-        raise DeviceError("no OpenCL device passes the self-test", remedy="for details, run: hydra-node doctor")
-    return max(usable, key=lambda verdict: verdict.speed).device
-
-
 def _digests(arrays: Mapping[str, Array]) -> list[str]:
     return [self_test.digest(array) for array in arrays.values()]
-
-
-def _seconds(timed: Executor, graph: Graph, inputs: Mapping[str, Array]) -> float:
-    return timeit.timeit(lambda: timed.run(graph, inputs), number=1)
 
 
 def _warn(device: str, error: DeviceError) -> None:

@@ -54,8 +54,8 @@ class Reach(StrEnum):
 
     @classmethod
     def of(cls, device: str) -> "Reach":
-        """Return what a sandbox needs for a device such as "cpu", "auto" or "opencl:0"."""
-        return cls.OPENCL if device.startswith(("auto", "opencl")) else cls.CPU
+        """Return what a sandbox needs for a device such as "cpu" or "opencl:0"."""
+        return cls.OPENCL if device.startswith("opencl") else cls.CPU
 
 
 class Grant(NamedTuple):

@@ -1,7 +1,6 @@
 """A device is used only while it proves right, and no stranger's text reaches its compiler. No driver is needed."""
 
 import sys
-import time
 
 import numpy as np
 import pytest
@@ -25,15 +24,13 @@ def scaling(factor):
 class FakeDevice(Executor):
     """Computes on the CPU, with a delay, a wrong bit or a failure if it is told to."""
 
-    def __init__(self, device="opencl:0", delay=0.0):
+    def __init__(self, device="opencl:0"):
         super().__init__({}, device)
-        self.delay = delay
         self.is_wrong = self.is_lost = False
 
     def _accumulate(self, graph, arrays, totals):
         if self.is_lost:
             raise DeviceError("it is lost")
-        time.sleep(self.delay)
         executor({}).accumulate(graph, arrays, totals)
         totals["result"].view(np.int32)[1] ^= self.is_wrong
 
@@ -43,8 +40,8 @@ def forget_wrong_bits(monkeypatch):
     monkeypatch.setattr(devices, "_caught", set())
 
 
-def guarded(device, cpu_delay=0.0, must_be_faster=False):
-    return devices.GuardedExecutor({}, device, lambda: FakeDevice(CPU, cpu_delay), must_be_faster=must_be_faster)
+def guarded(device):
+    return devices.GuardedExecutor({}, device, lambda: FakeDevice(CPU))
 
 
 @pytest.mark.parametrize("fault", ["is_wrong", "is_lost"])
@@ -61,20 +58,10 @@ def test_the_cpu_takes_over_with_the_totals_unharmed(caplog, fault):
     assert runner.device == CPU and caplog.text.count("computing on the CPU") == 1
 
 
-@pytest.mark.parametrize(
-    ("delay", "cpu_delay", "must_be_faster", "chosen"),
-    [(0.1, 0, True, CPU), (0.1, 0, False, "opencl:0"), (0, 0.1, True, "opencl:0")],
-)
-def test_a_slow_device_is_used_only_if_it_was_named(delay, cpu_delay, must_be_faster, chosen):
-    runner = guarded(FakeDevice(delay=delay), cpu_delay, must_be_faster)
-    assert runner.run(scaling(2), INPUTS)["result"].tolist() == [0, 2, 4, 6]
-    assert runner.device == chosen
-
-
 def test_a_system_without_an_opencl_library_computes_on_the_cpu(monkeypatch, caplog):
     monkeypatch.setattr(extras, "require", lambda _extra: None)
     monkeypatch.setitem(sys.modules, "hydra_node.compute.exact.opencl.drivers", None)
-    assert devices.tested_executor({}, devices.AUTO).device == CPU
+    assert devices.tested_executor({}, "opencl:0").device == CPU
     assert "OpenCL cannot be loaded" in caplog.text
 
 
