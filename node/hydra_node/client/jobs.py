@@ -76,8 +76,8 @@ class Job(Escrowed["Job"]):
     def verify(self, *, accuse: bool = False, threads: int | None = None, ray: str = "") -> bool:
         """Replay the certified steps, and return whether they are true and lead to the model.
 
-        This repeats all of the job's computation, in parallel between the checkpoints that this machine has kept.
-        Another call resumes it.
+        This repeats all of the job's computation. A Ray cluster does so in parallel, between the checkpoints that this
+        machine has kept. Another call resumes it.
 
         Args:
             accuse: Whether to accuse a false step on chain, for a bond. Only this needs a wallet.

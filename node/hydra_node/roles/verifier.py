@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 
@@ -27,9 +27,8 @@ from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.runner import accusations, stretches, verification
 from hydra_node.runner.checkpoints import KeptCheckpoints
-from hydra_node.runner.replay_workers import ReplayWorker, StartWorker, count_fitting, local_worker
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.stretches import StretchReplay
+from hydra_node.runner.stretches import StartWorker, StretchReplay
 from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, SavedProgress, StateFile, VerifiedState
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import if_interrupted
@@ -78,7 +77,7 @@ class JobVerification:
         number: The job's ID.
         report: Receives the progress and the verdict.
         kept: The job's checkpoints on this machine, which are only read.
-        threads: The CPU threads that compute on this machine, in all sandboxes together.
+        threads: The CPU threads that compute on this machine.
         cluster: The Ray cluster that replays instead of this machine, if any.
         may_accuse: Whether the user has agreed to a bond.
     """
@@ -111,8 +110,8 @@ class JobVerification:
     async def _verify(self, host: Host, sandbox: JobSandbox) -> bool:
         self.report(Busy("waiting for the job's model and data"))
         checkpoints = [StateFile(step, step, self.kept.path(step)) for step in self.kept.steps() if step > 0]
-        threads = 1 if checkpoints else self.threads  # a guess, which usually saves loading the job again
-        certified = await asyncio.to_thread(CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, threads)
+        load = partial(CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, self.threads)
+        certified = await asyncio.to_thread(load)
         result = await asyncio.to_thread(self._latest_result, host)
         stop = self._step_count(certified, result)
         spec = certified.spec
@@ -126,13 +125,10 @@ class JobVerification:
         with if_interrupted(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
         ):
-            if self.cluster is None:
-                certified, workers = await self._local_workers(certified, sandbox, len(planned))
-            else:
-                workers = await self._ray_workers(certified, sandbox, len(planned))
+            workers = await self._ray_workers(certified, sandbox, len(planned)) if self.cluster else []
             lines = _ProgressLines(self.report, stop - stretches.steps_left(planned), stop)
             replay = StretchReplay(certified, planned, saved, lines.add)
-            progress, false_step = await replay.run(workers, takes_part=self.cluster is None)
+            progress, false_step = await replay.run(workers)
         if self.cluster is not None:
             # Ray ends a process whose cluster has gone, and an accuser that stops serving its evidence loses the bond.
             await asyncio.to_thread(self.cluster.close)
@@ -174,28 +170,13 @@ class JobVerification:
         self._tell(Topic.VERIFYING, f"starting at step {progress.state.step:,} from {origin}", source=source)
         return progress
 
-    async def _local_workers(
-        self, certified: CertifiedJob, sandbox: JobSandbox, stretch_count: int
-    ) -> tuple[CertifiedJob, list[StartWorker]]:
-        """Divide the threads among `sandbox` and further workers. Return the job with its share, and those workers."""
-        fitting = 1 + count_fitting(await asyncio.to_thread(sandbox.counted_bytes))
-        count = min(stretch_count, self.threads, fitting)
-        place = "on this machine"
-        if fitting < min(stretch_count, self.threads):
-            place += ", whose free memory allows no more"
-        self._report_plan(stretch_count, count, place)
-
-        own = await asyncio.to_thread(ReplayWorker.open, sandbox, certified.ipfs, certified.spec, self.threads // count)
-        certified = replace(certified, model=own.model, samples=own.samples)
-        return certified, [partial(local_worker, certified)] * (count - 1)
-
     async def _ray_workers(self, certified: CertifiedJob, sandbox: JobSandbox, stretch_count: int) -> list[StartWorker]:
         """Send the job's inputs to the cluster, and return as many workers as it can run and the job can use."""
         from hydra_node.runner import ray_workers
 
         worker_bytes = await asyncio.to_thread(sandbox.counted_bytes)
         count = min(stretch_count, await asyncio.to_thread(ray_workers.capacity, certified.spec, worker_bytes))
-        self._report_plan(stretch_count, count, "on the Ray cluster")
+        self._report_plan(stretch_count, count)
         self.report(Busy("waiting for the Ray cluster"))
         inputs = await asyncio.to_thread(ray_workers.SharedInputs.upload, certified.ipfs, certified.spec)
         return [partial(ray_workers.ray_worker, certified, inputs, worker_bytes)] * count
@@ -204,11 +185,11 @@ class JobVerification:
         """Report a notice about the job, with the `details` that scripts read."""
         self.report(Notice(text, topic, job=self.number, details=details))
 
-    def _report_plan(self, stretch_count: int, at_once: int, place: str) -> None:
-        text = f"replaying {stretch_count} stretches between checkpoints, {at_once} at a time {place}"
+    def _report_plan(self, stretch_count: int, at_once: int) -> None:
+        text = f"replaying {stretch_count} stretches between checkpoints, {at_once} at a time on the Ray cluster"
         if stretch_count == 1:
             text = (
-                f"replaying serially {place}, because no kept checkpoint divides the remaining steps; "
+                "replaying serially on the Ray cluster, because no kept checkpoint divides the remaining steps; "
                 "a sponsor's machine keeps checkpoints while it follows the job"
             )
         self._tell(Topic.REPLAY_PLANNED, text, stretches=stretch_count, workers=at_once)

@@ -4,8 +4,8 @@ Start at `sandbox`, which runs the job's program in a child process (`sandboxed`
 memory. `journal` stores the steps, and `disk` keeps them within the node's quota.
 
 For audits, start at `replay`, which decides whether one step is true. `accusations` brings a false step before
-the committee. `verification` reads a job's certified steps, and `stretches` replays them all, with the help of
-`replay_workers` or `ray_workers`.
+the committee. `verification` reads a job's certified steps, and `stretches` replays them all, alone or with
+`ray_workers`.
 
 `local_training` trains a job in this process alone, without a chain.
 """

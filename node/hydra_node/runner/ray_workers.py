@@ -6,6 +6,7 @@ state with each task. The program runs in a sandbox there too.
 
 import asyncio
 import contextlib
+import copy
 import logging
 import textwrap
 from collections.abc import AsyncIterator, Iterator
@@ -13,19 +14,24 @@ from dataclasses import dataclass
 from typing import Any, BinaryIO, Self
 
 import numpy as np
+import psutil
 import ray
 from numpy.typing import NDArray
 from ray.exceptions import RayActorError, RayError
 
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.state import TrainState, max_state_bytes
+from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.runner.replay_workers import Advance, ReplayWorker, count_fitting
 from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.runner.stretches import Advance
 from hydra_node.runner.verification import CertifiedJob, ReplayTask
+from hydra_node.system.memory import MEMORY_SHARE
 
 BUNDLE_BYTES = 16 << 20
 PING_SECONDS = 10.0
@@ -74,7 +80,8 @@ def capacity(spec: TrainingSpec, worker_bytes: int) -> int:
             expected=f"a node with a CPU and {worker_bytes / 1e9:.1f} GB of memory",
             remedy="add one, or omit --ray",
         )
-    served = count_fitting(_STATE_COPIES * max_state_bytes(spec))
+    spare_bytes = int(MEMORY_SHARE * psutil.virtual_memory().available)
+    served = spare_bytes // (_STATE_COPIES * max_state_bytes(spec))
     return min(workers, max(1, served))
 
 
@@ -104,19 +111,22 @@ async def ray_worker(certified: CertifiedJob, inputs: SharedInputs, worker_bytes
 class ReplayActor:
     """The side of `ray_worker` that runs on the cluster."""
 
-    _worker: ReplayWorker
+    _model: Model
+    _samples: SampleSource
 
     def __init__(self) -> None:
         self._sandbox = JobSandbox()
 
     def open(self, inputs: SharedInputs, spec: TrainingSpec) -> None:
         """Load the job. Call this first."""
-        self._worker = ReplayWorker.open(self._sandbox, _SharedInputsClient(inputs), spec)
+        self._model, self._samples = self._sandbox.open(_SharedInputsClient(inputs), spec, WorkerOptions())
 
     def advance(self, state: NDArray[np.uint8], task: ReplayTask) -> NDArray[np.uint8]:
-        """Like `ReplayWorker.advance`, with serialized states."""
-        before = TrainState.from_bytes(self._worker.model.program, state.data)
-        return _as_array(self._worker.advance(before, task))
+        """Replay a task from a serialized state, and return the state reached. It only stops before a false step."""
+        # The loaded state may share its memory with the array, which belongs to Ray's object store.
+        reached = copy.deepcopy(TrainState.from_bytes(self._model.program, state.data))
+        task.run(self._model, self._samples, reached)
+        return _as_array(reached)
 
     def ping(self) -> None:
         """Return at once, to show that this process runs."""

@@ -9,9 +9,10 @@ repeats the task in its own sandbox. See decision 0169.
 """
 
 import asyncio
+import contextlib
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -19,7 +20,6 @@ from hydra_node.compute.engine.state import TrainState, max_state_bytes
 from hydra_node.errors import HydraError
 from hydra_node.p2p.tasks import in_background
 from hydra_node.runner.replay import sampler_after
-from hydra_node.runner.replay_workers import Advance, StartWorker
 from hydra_node.runner.verification import (
     CertifiedJob,
     FalseCertifiedStep,
@@ -34,6 +34,13 @@ STATE_BYTES_PER_SECOND = 5e6  # a task lasts longer if its state is large, becau
 SAVE_SECONDS = 30.0
 SAVE_COST_RATIO = 10  # the lowest ratio of the time spent replaying to the time spent saving
 MAX_STARTS = 3  # of a worker that keeps failing
+
+Advance = Callable[[TrainState, ReplayTask], Awaitable[TrainState]]
+"""Has a worker replay a task from a state, which stays unchanged. Returns the state reached, or raises HydraError."""
+
+
+StartWorker = Callable[[], contextlib.AbstractAsyncContextManager[Advance]]
+"""Starts a worker, which runs until the context ends. Raises HydraError."""
 
 _log = logging.getLogger(__name__)
 
@@ -112,14 +119,11 @@ class StretchReplay:
     _changed: asyncio.Condition = field(default_factory=asyncio.Condition)
     _own_sandbox: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def run(
-        self, workers: Sequence[StartWorker] = (), *, takes_part: bool = True
-    ) -> tuple[VerifiedState, FalseCertifiedStep | None]:
+    async def run(self, workers: Sequence[StartWorker] = ()) -> tuple[VerifiedState, FalseCertifiedStep | None]:
         """Replay until all steps are true, or the first false one is known.
 
         Args:
-            workers: Each starts one worker.
-            takes_part: Whether the verifier's own sandbox takes stretches too. It always does once no worker is left.
+            workers: Each starts one worker. Without any, or once none is left, the verifier's own sandbox replays.
 
         Returns:
             The last true state, and the false step that follows it, if there is one.
@@ -131,7 +135,7 @@ class StretchReplay:
         """
         async with (
             in_background(*map(self._supervise, workers)) as supervisors,
-            in_background(self._replay_after([] if takes_part else supervisors)),
+            in_background(self._replay_after(supervisors)),
         ):
             async with self._changed:
                 await self._changed.wait_for(lambda: self.stretches[0].has_ended)

@@ -61,7 +61,6 @@ async def test_two_nodes_verify_a_job_outlast_a_kill_and_find_a_false_step(tmp_p
             shutil.copytree(tmp_path / "accuser" / "checkpoints", tmp_path / name / "checkpoints")
 
         local = await run_verifier(cluster, Node("local"), "--threads=2", status=1)
-        assert local.last("replay_planned")["workers"] == 2
 
         with ray_nodes.running(hidden=tmp_path) as ray:
             assert await asyncio.to_thread(files_seen_by_each_node, ray, tmp_path) == [[], []]

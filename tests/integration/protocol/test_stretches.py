@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -17,8 +18,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from hydra_node.roles.verifier import last_true_checkpoint
-from hydra_node.runner.replay_workers import Advance, ReplayWorker, StartWorker, local_worker
-from hydra_node.runner.stretches import StretchReplay, steps_left
+from hydra_node.runner.stretches import Advance, StartWorker, StretchReplay, steps_left
 from hydra_node.runner.verification import ReplayTask
 from tests.support.ipfs.server import serving
 from tests.support.training.certified_job import STEPS, ScriptedJob, first_false_step, published_program
@@ -50,13 +50,15 @@ def backward_workers(replay: StretchReplay, fault: Fault = lambda _, reached: re
 
     @contextlib.asynccontextmanager
     async def start() -> AsyncIterator[Advance]:
-        worker = ReplayWorker(FlatModel.of(program), replay.certified.samples)
+        model = FlatModel.of(program)
 
         async def advance(state: TrainState, task: ReplayTask) -> TrainState:
             if state.step == 0:
                 async with replay._changed:
                     await replay._changed.wait_for(is_rest_idle)
-            return fault(state, worker.advance(state, task))
+            reached = copy.deepcopy(state)
+            task.run(model, replay.certified.samples, reached)
+            return fault(state, reached)
 
         yield advance
 
@@ -154,11 +156,9 @@ async def test_an_interrupted_replay_keeps_the_work_of_later_stretches(train: Tr
     assert [file.path.name for file in job.saved.files()] == [f"steps-0-{STEPS}"]
 
 
-async def test_a_sandboxed_worker_leads_to_the_last_true_checkpoint(
-    train: Train, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_replay_leads_to_the_last_true_checkpoint(train: Train, caplog: pytest.LogCaptureFixture) -> None:
     job = train([13])
-    progress, _ = await job.plan().run([partial(local_worker, job.certified)] * 2, takes_part=False)
+    progress, _ = await job.plan().run()
     assert not caplog.messages
     assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 13
     job.kept.path(13).write_bytes(b"damaged")

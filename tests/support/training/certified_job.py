@@ -19,7 +19,7 @@ from hydra_node.protocol.jobs.head import Certification, Head
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.runner import stretches
 from hydra_node.runner.checkpoints import KeptCheckpoints
-from hydra_node.runner.replay_workers import StartWorker
+from hydra_node.runner.stretches import StartWorker
 from hydra_node.runner.verification import CertifiedJob, SavedProgress, StateFile, VerifiedState
 from tests.support.training.programs import mlp_program, publish
 from tests.support.validator.scripted_swarm import SWARM, Swarm, identities, negated, wallet_of
@@ -78,7 +78,7 @@ class ScriptedJob:
 
 async def first_false_step(replay: stretches.StretchReplay, workers: Sequence[StartWorker] = ()) -> int | None:
     """Run a replay on workers, check the state that it returns, and return the number of the false step, if any."""
-    progress, false_step = await replay.run(workers, takes_part=False)
+    progress, false_step = await replay.run(workers)
     number = None if false_step is None else false_step.charge.step.record.step
     assert (progress.since, progress.state.step) == (0, STEPS if number is None else number)
     assert replay.certified.is_certified(progress.state)
