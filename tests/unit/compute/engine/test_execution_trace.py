@@ -38,7 +38,6 @@ MODELS = {
     "convolution": (lambda: nn.Sequential(nn.Conv2d(1, 4, 3), nn.Tanh(), nn.Flatten(), nn.Linear(36, 3)), (1, 5, 5)),
     "embedding": (lambda: nn.Sequential(nn.Embedding(50, 4), nn.Flatten(), nn.Linear(24, 3)), (6,)),
     "adapter": (NewAdapter, (8,)),
-    "weight norm": (lambda: nn.utils.parametrizations.weight_norm(nn.Linear(8, 3)), (8,)),
 }
 
 

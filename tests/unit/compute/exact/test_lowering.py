@@ -100,7 +100,7 @@ ACCURATE = {
     "triangles": lambda x: x.tril(1) + x.triu(-2) * torch.eye(5, 6) + torch.linspace(0, 1, 6),
     "unfold": lambda x: x.unfold(3, 3, 2),
     "pad": lambda x: F.pad(x, (1, 2, -1, 3), value=0.5),
-    "pad by copying": lambda x: sum(F.pad(x, (1, 2, 2, 1), mode) for mode in ("reflect", "replicate", "circular")),
+    "pad by copying": lambda x: sum(F.pad(x, (1, 2, 2, 1), mode) for mode in ("reflect", "circular")),
     "pixel shuffle": lambda x: F.pixel_shuffle(x, 2),
     "gather": lambda x: x.gather(2, labels(x, 5)[:, :3]) + x.index_select(1, torch.tensor([3, 3, 0])),
     "scatter": lambda x: x.scatter_add(1, labels(x, 4), x).scatter(2, labels(x, 5)[:, :, :2], 7.0),
@@ -127,9 +127,6 @@ ACCURATE = {
     "layer norm": nn.LayerNorm([5, 6]),
     "rms norm": nn.RMSNorm(6),
     "group norm": nn.GroupNorm(2, 4),
-    "instance norm": nn.InstanceNorm2d(4),
-    "affine instance norm": lambda x: F.instance_norm(x, weight=x[0, :, 0, 0], bias=x[1, :, 0, 0]),
-    "weight norm": lambda x: torch._weight_norm(x, x[:, :1, :1, :1] * 2, 0) + torch._weight_norm(x, x[:1, :1, :1], 3),
     "normal distribution": lambda x: torch.distributions.Normal(x, x.exp()).log_prob(x.flip(1)),
     "categorical distribution": lambda x: torch.distributions.Categorical(logits=x).log_prob(labels(x[..., 0], 6)),
     "frozen batch norm": nn.BatchNorm2d(4).eval(),
@@ -141,8 +138,6 @@ ACCURATE = {
     "average pool": nn.AvgPool2d(3, 2, 1, ceil_mode=True),
     "average pool without padding": nn.AvgPool2d(3, 2, 1, count_include_pad=False),
     "adaptive pool": nn.AdaptiveAvgPool2d((3, 4)),
-    "nearest": nn.Upsample(scale_factor=1.5),
-    "bilinear": nn.Upsample((7, 4), mode="bilinear", align_corners=True),
     "bicubic": nn.Upsample((3, 11), mode="bicubic"),
 }
 
@@ -157,7 +152,6 @@ with seeded(0):
         "convolution": nn.Conv2d(4, 6, (3, 2), stride=(2, 1), padding=1, dilation=(1, 2)),
         "grouped": nn.Conv2d(4, 6, 3, groups=2, padding="same"),
         "pointwise": nn.Conv2d(4, 3, 1, bias=False),
-        "transposed": nn.ConvTranspose2d(4, 6, 3, stride=2, padding=1, output_padding=1, groups=2),
         "1d": nn.Sequential(nn.Flatten(2), nn.Conv1d(4, 4, 5, stride=3, groups=4)),
         "3d": nn.Sequential(nn.Unflatten(1, (1, 4)), nn.Conv3d(1, 2, 2)),
         "transformer": nn.Sequential(

@@ -153,10 +153,6 @@ def batch_norm(
     _momentum: float,
     eps: float,
 ) -> tuple[Value, Value, Value]:
-    if center is None and values.shape[0] == 1:  # how torch expresses instance normalization
-        normalized, center, scale = layer_norm(values, values.shape[2:], None, None, eps)
-        weight, bias = (None if each is None else per_channel(each, values) for each in (weight, bias))
-        return _scale_and_shift(normalized, weight, bias), center.reshape((-1,)), scale.reshape((-1,))
     if training or center is None or variance is None:
         raise UnsupportedOperatorError(
             "the model uses batch normalization with the statistics of the batch, which mixes its samples",
@@ -172,33 +168,15 @@ def batch_norm(
 def batch_norm_backward(
     gradient: Value, values: Value, weight: Value | None, center: Value, variance: Value, *options: object
 ) -> Gradients:
-    saved_center, saved_scale, training, eps, mask = options
+    *_, training, eps, mask = options
+    if training:  # torch can decompose the forward pass of such a layer, which `batch_norm` then never sees
+        raise UnsupportedOperatorError("the model normalizes with the statistics of the batch, which mixes its samples")
     assert isinstance(eps, float) and isinstance(mask, list)
-    if training:
-        assert isinstance(saved_center, Value) and isinstance(saved_scale, Value)
-        return requested(_instance_norm_backward(gradient, values, weight, saved_center, saved_scale), mask)
     inverse_deviation = rsqrt(variance + eps)
     of_weight = sum_per_channel(gradient * (values - per_channel(center, values))) * inverse_deviation
     of_bias = sum_per_channel(gradient)
     of_values = gradient * per_channel(_scale_and_shift(inverse_deviation, weight, None), values)
     return requested([of_values, of_weight, of_bias], mask)
-
-
-def _instance_norm_backward(
-    gradient: Value, values: Value, weight: Value | None, center: Value, scale: Value
-) -> list[Value]:
-    center, scale = per_channel(center, values), per_channel(scale, values)
-    weighted = gradient if weight is None else gradient * per_channel(weight, values)
-    of_values, _, _ = layer_norm_backward(weighted, values, values.shape[2:], center, scale, None, None, [True] * 3)
-    assert of_values is not None
-    return [of_values, sum_per_channel(gradient * (values - center) * scale), sum_per_channel(gradient)]
-
-
-@lowers("_weight_norm_interface_backward")
-def weight_norm_backward(gradient: Value, direction: Value, length: Value, norm: Value, axis: int) -> Gradients:
-    unit = direction / norm
-    of_length = total(gradient * unit, [each for each in range(unit.rank) if each != axis]).reshape(length.shape)
-    return (gradient - unit * of_length) * (length / norm), of_length
 
 
 def _target_weights(target: Value, class_weights: Value | None, ignored: int) -> Value:

@@ -7,13 +7,22 @@ each window, and the backward pass scatters them back (Chellapilla et al. 2006).
 import functools
 import itertools
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 
-from hydra_node.compute.exact.builder import Builder, Value, ValueKind, gather, matmul, scatter_add, where
+from hydra_node.compute.exact.builder import (
+    Builder,
+    UnsupportedOperatorError,
+    Value,
+    ValueKind,
+    gather,
+    matmul,
+    scatter_add,
+    where,
+)
 from hydra_node.compute.exact.graph import Shape
 from hydra_node.compute.exact.lowering.indexing import flat_position
 from hydra_node.compute.exact.lowering.layers import Gradients, per_channel, requested, sum_per_channel
@@ -54,21 +63,17 @@ def _slidings(count: int, *settings: Sequence[int]) -> list[_Sliding]:
 
 @dataclass(frozen=True)
 class _Windows:
-    """The windows over images of the shape (samples, channels, *lengths).
-
-    `fixed_steps` is their number along each axis, if that is not as many as fit.
-    """
+    """The windows over images of the shape (samples, channels, *lengths)."""
 
     builder: Builder
     shape: Shape
     slidings: Sequence[_Sliding]
     ceil_mode: bool = False
-    fixed_steps: Shape = ()
 
     @property
     def steps(self) -> Shape:
         pairs = zip(self.slidings, self.shape[2:], strict=True)
-        return self.fixed_steps or tuple(sliding.steps(length, self.ceil_mode) for sliding, length in pairs)
+        return tuple(sliding.steps(length, self.ceil_mode) for sliding, length in pairs)
 
     def pixels(self) -> Value:
         """Return the position (windows, window size) of each pixel within its image, or -1 for padding."""
@@ -139,51 +144,30 @@ class _Convolution:
         return results.move(1, -1).reshape((-1, self.groups, results.shape[1] // self.groups)).move(1, 0)
 
 
-def _convolution(
-    images: Value,
-    weight: Value,
-    stride: Sequence[int],
-    padding: Sequence[int],
-    dilation: Sequence[int],
-    transposed: bool,
-    extra: Sequence[int],
-    groups: int,
-) -> _Convolution:
-    """Describe a convolution, or for a transposed one the convolution whose backward pass it is."""
-    count = weight.rank - 2
-    slidings = _slidings(count, weight.shape[2:], stride, padding, dilation)
-    if transposed:
-        axes = zip(slidings, images.shape[2:], _per_axis(extra, count), strict=True)
-        lengths = [(steps - 1) * each.stride - 2 * each.padding + each.span + added for each, steps, added in axes]
-        shape = (images.shape[0], weight.shape[1] * groups, *lengths)
-        # With dilation, the output padding can leave room for more windows than the input has pixels.
-        return _Convolution(_Windows(images.builder, shape, slidings, fixed_steps=images.shape[2:]), weight, groups)
-    shape = images.shape
-    if shape[1] != weight.shape[1] * groups:
-        raise ValueError(f"a convolution for {weight.shape[1] * groups} channels received {shape[1]}")
-    return _Convolution(_Windows(images.builder, shape, slidings), weight, groups)
+def _convolution(images: Value, weight: Value, settings: Sequence[Any]) -> _Convolution:
+    """Describe a convolution, given the arguments of ATen's operator that follow the bias."""
+    stride, padding, dilation, is_transposed, _output_padding, groups = settings
+    if is_transposed:
+        raise UnsupportedOperatorError("the model uses a transposed convolution, which exact arithmetic lacks")
+    if images.shape[1] != weight.shape[1] * groups:
+        raise ValueError(f"a convolution for {weight.shape[1] * groups} channels received {images.shape[1]}")
+    slidings = _slidings(weight.rank - 2, weight.shape[2:], stride, padding, dilation)
+    return _Convolution(_Windows(images.builder, images.shape, slidings), weight, groups)
 
 
 @lowers("convolution")
 def convolve(images: Value, weight: Value, bias: Value | None, *settings: Any) -> Value:
-    convolution = _convolution(images, weight, *settings)
-    _stride, _padding, _dilation, transposed, _extra, _groups = settings
-    result = convolution.images_gradient(images) if transposed else convolution.forward(images)
+    result = _convolution(images, weight, settings).forward(images)
     return result if bias is None else result + per_channel(bias, result)
 
 
 @lowers("convolution_backward")
 def convolve_backward(gradient: Value, images: Value, weight: Value, _bias_shape: object, *settings: Any) -> Gradients:
-    convolution = _convolution(images, weight, *settings[:-1])
-    _stride, _padding, _dilation, transposed, _extra, _groups, mask = settings
+    convolution = _convolution(images, weight, settings[:-1])
     of_bias = sum_per_channel(gradient)
-    if transposed:
-        of_weight = convolution.weight_gradient(images, gradient)
-        of_images = convolution.forward(gradient)
-    else:
-        of_weight = convolution.weight_gradient(gradient, images)
-        of_images = convolution.images_gradient(gradient)
-    return requested([of_images, of_weight, of_bias], mask)
+    of_weight = convolution.weight_gradient(gradient, images)
+    of_images = convolution.images_gradient(gradient)
+    return requested([of_images, of_weight, of_bias], mask=settings[-1])
 
 
 def _with_samples(images: Value, count: int) -> Value:
@@ -281,30 +265,15 @@ def _adaptive_taps(shape: Shape, result_shape: Sequence[int]) -> list[Taps]:
     return maps
 
 
-@lowers("replication_pad1d_backward", "replication_pad2d_backward", "replication_pad3d_backward")
-def replication_backward(gradient: Value, images: Value, counts: Sequence[int]) -> Value:
-    maps: list[Taps] = []
-    for length, before, after in zip(reversed(images.shape), counts[::2], counts[1::2], strict=False):
-        maps.insert(0, [[(min(max(each, 0), length - 1), 1.0)] for each in range(-before, length + after)])
-    return _resample_backward(gradient, images.shape, maps)
-
-
-def _nearest_taps(length: int, steps: int, scale: float | None, _align_corners: bool) -> Taps:
-    ratio = np.float32(1 / scale if scale else length / steps)
-    return [[(min(length - 1, int(np.float32(step) * ratio)), 1.0)] for step in range(steps)]
-
-
-def _interpolating_taps(
-    kernel: Callable[[float], float], radius: int, length: int, steps: int, scale: float | None, align_corners: bool
-) -> Taps:
+def _bicubic_taps(length: int, steps: int, scale: float | None, align_corners: bool) -> Taps:
     taps = []
     for step in range(steps):
         if align_corners:
             center = step * (length - 1) / max(1, steps - 1)
         else:
             center = (step + 0.5) / (scale or steps / length) - 0.5
-        neighbors = range(math.floor(center) - radius + 1, math.floor(center) + radius + 1)
-        taps.append([(min(max(each, 0), length - 1), kernel(abs(center - each))) for each in neighbors])
+        neighbors = range(math.floor(center) - 1, math.floor(center) + 3)
+        taps.append([(min(max(each, 0), length - 1), _cubic_kernel(abs(center - each))) for each in neighbors])
     return taps
 
 
@@ -314,19 +283,21 @@ def _cubic_kernel(distance: float) -> float:
     return (((distance - 5) * distance + 8) * distance - 4) * _CUBIC
 
 
-def _register_interpolation(name: str, taps: Callable[[int, int, float | None, bool], Taps]) -> None:
-    def maps(shape: Sequence[int], size: Sequence[int], options: Sequence[Any]) -> list[Taps]:
-        align_corners, *scales = (False, *options) if taps is _nearest_taps else options
-        axes = itertools.zip_longest(shape[2:], size, scales)
-        return [taps(length, steps, scale, align_corners) for length, steps, scale in axes]
+def _bicubic_maps(shape: Sequence[int], size: Sequence[int], options: Sequence[Any]) -> list[Taps]:
+    align_corners, *scales = options
+    axes = itertools.zip_longest(shape[2:], size, scales)
+    return [_bicubic_taps(length, steps, scale, align_corners) for length, steps, scale in axes]
 
-    @lowers(name)
-    def forward(images: Value, size: Sequence[int], *options: Any) -> Value:
-        return _resample(images, maps(images.shape, size, options))
 
-    @lowers(f"{name}_backward")
-    def backward(gradient: Value, size: Sequence[int], shape: Sequence[int], *options: Any) -> Value:
-        return _resample_backward(gradient, shape, maps(shape, size, options))
+@lowers("upsample_bicubic2d")
+def bicubic(images: Value, size: Sequence[int], *options: Any) -> Value:
+    """Resize images. Vision transformers fit their tables of positions to a photo's size in this way."""
+    return _resample(images, _bicubic_maps(images.shape, size, options))
+
+
+@lowers("upsample_bicubic2d_backward")
+def bicubic_backward(gradient: Value, size: Sequence[int], shape: Sequence[int], *options: Any) -> Value:
+    return _resample_backward(gradient, shape, _bicubic_maps(shape, size, options))
 
 
 def _register_pooling(count: int) -> None:
@@ -352,11 +323,5 @@ def _register_pooling(count: int) -> None:
         return _resample_backward(gradient, images.shape, maps)
 
 
-_linear_taps = functools.partial(_interpolating_taps, lambda distance: 1 - distance, 1)
 _register_pooling(2)  # torch expresses one dimension as two
 _register_pooling(3)
-_register_interpolation("upsample_nearest1d", _nearest_taps)
-_register_interpolation("upsample_nearest2d", _nearest_taps)
-_register_interpolation("upsample_linear1d", _linear_taps)
-_register_interpolation("upsample_bilinear2d", _linear_taps)
-_register_interpolation("upsample_bicubic2d", functools.partial(_interpolating_taps, _cubic_kernel, 2))
