@@ -14,9 +14,9 @@ from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.tx.outbox import Outbox, TxState
-from hydra_node.chain.tx.sender import Sender, outbox_path
+from hydra_node.chain.tx.sender import outbox_path
 from hydra_node.chain.tx.tracking import Tracker
-from hydra_node.chain.tx.transactions import InsufficientFundsError, funding_remedy
+from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, funding_remedy
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Event, Listener, Notice, TokensMoved, Topic
 from hydra_node.protocol.jobs.registration import release_ended
@@ -160,29 +160,20 @@ def transfer(session: Session, amount: Amount, to: str) -> None:
 
 def _transfer_tokens(session: Session, amount: Amount, receiver: str) -> None:
     client = session.signer
-    key = None
-    if _means_all(amount, client.currency):
-        key = client.token.next_key("transfer-all")  # which first completes an interrupted run
-        _require_nothing_pending(require_sender(client.sender, "a transfer"))
-        wei = client.token.balance_of(client.address)
-        if not wei:
-            session.note(f"{client.address} has no {client.currency.symbol} left to send")
-            return
-    else:
-        wei = positive_amount(amount, client.currency)
+    wei = positive_amount(amount, client.currency)
     tokens = client.currency.format(wei, "exact")
     require_tokens(client, wei)
     warn_if_unfunded(session, receiver)
     session.confirm(f"Send {tokens} from {client.address} to {receiver}?")
     session.report(_CHAIN)
     with client.operation():
-        actions.transfer(client, receiver, wei, key)
+        actions.transfer(client, receiver, wei)
         session.report(TokensMoved(f"{tokens} sent to {receiver}", Topic.SENT, wei))
 
 
 def _symbol_of(amount: Amount) -> str:
-    """Return the currency that an amount such as "5 eth" or "all ETH" names, in capitals."""
-    return str(amount).upper().strip().removeprefix("ALL ").lstrip("0123456789. ")
+    """Return the currency that an amount such as "5 eth" names, in capitals."""
+    return str(amount).upper().strip().lstrip("0123456789. ")
 
 
 def _transfer_gas(session: Session, amount: Amount, receiver: str) -> None:
@@ -190,39 +181,15 @@ def _transfer_gas(session: Session, amount: Amount, receiver: str) -> None:
     sender = require_sender(client.sender, "a transfer")
     if session.host_key is not None:
         raise InvalidOptionError("a hosted network's gas is free, and worth nothing", remedy="send tokens instead")
-    key = None
-    warning = ""
-    if _means_all(amount, ETHER):
-        key = sender.next_key("transfer-all-gas")  # which first completes an interrupted run
-        _require_nothing_pending(sender)
-        wei = actions.spare_gas(client, receiver)
-        if not wei:
-            session.note(f"{client.address} has no more ether than it would cost to send")
-            return
-        warning = " The wallet can then neither claim, withdraw nor send tokens."
-    else:
-        wei = positive_amount(amount, ETHER)
-        if wei > client.rpc.balance_of(client.address) and not sender.recently_interrupted():  # as in `require_tokens`
-            raise InsufficientFundsError(client.deployment.chain_id, client.address, format_coin(wei, "exact"))
+    wei = positive_amount(amount, ETHER)
+    if wei > client.rpc.balance_of(client.address) and not sender.recently_interrupted():  # as in `require_tokens`
+        raise InsufficientFundsError(client.deployment.chain_id, client.address, format_coin(wei, "exact"))
     ether = format_coin(wei, "exact")
-    session.confirm(f"Send {ether} from {client.address} to {receiver}?{warning}")
+    session.confirm(f"Send {ether} from {client.address} to {receiver}?")
     session.report(_CHAIN)
     with client.operation():
-        client.send(actions.gas_transfer(receiver, wei), key=key)
+        client.send(ContractCall("the transfer of gas", receiver, b"", value=wei))
         session.report(TokensMoved(f"{ether} sent to {receiver}", Topic.GAS_SENT, wei))
-
-
-def _require_nothing_pending(sender: Sender) -> None:
-    """Raise HydraError if a transaction is on its way, so that "all" would count what that is about to spend.
-
-    The transfer could then not be paid for. It would stay signed, and take whatever reaches the wallet later.
-    """
-    for entry in sender.outbox.unsettled():
-        if entry.state is TxState.SENT:
-            raise HydraError(
-                f"transaction {entry.number} ({entry.call.title}) is still pending",
-                remedy=f"wait for it, or run: hydra-node tx cancel {entry.number}",
-            )
 
 
 def withdraw(session: Session, role: Role) -> int:
