@@ -7,7 +7,6 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import CancelledError
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import NamedTuple, NoReturn
@@ -51,7 +50,6 @@ MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
 MAX_UNATTENDED_DAYS = 14  # the longest that a job which a trainer chose by itself may hold its stake
 PREFETCH_BYTES = 10**9  # during one wait, since anybody can open jobs that nobody will accept
-PRELOAD_SECONDS = 60.0  # of loading such jobs into a sandbox during one wait
 _BEST_SPEED = 1e12  # in samples/s; a job that is not worthwhile at this speed is refused before the speed is known
 
 _log = logging.getLogger(__name__)
@@ -93,7 +91,6 @@ class JobFinder:
     _deferrals: Counter[int] = field(default_factory=Counter, init=False)
     _taken: set[int] = field(default_factory=set, init=False)
     _spare: JobSandbox = field(default_factory=JobSandbox, init=False)  # which `_prefetch` starts in advance
-    _preloaded: int | None = field(default=None, init=False)  # the job that the spare sandbox holds or is loading
 
     async def next_job(self) -> ChosenJob:
         """Wait for a suitable job. If the options name one, return that, or raise a HydraError that says why not."""
@@ -262,7 +259,7 @@ class JobFinder:
 
         fault = await asyncio.to_thread(dropped.reason, job_id)
         if not fault:
-            sandbox = self._take_spare(job_id)
+            sandbox = self._take_spare()
             try:
                 await self._admit(job, is_new=is_new)
                 if is_new and self._is_hosted:
@@ -280,14 +277,10 @@ class JobFinder:
             raise HydraError(fault, remedy=f"it is tried again only with --job {job_id}")
         return ChosenJob(job, math.inf, JobSandbox(), fault)
 
-    def _take_spare(self, job_id: int | None = None) -> JobSandbox:
-        """Return a sandbox that holds no other job than `job_id`, so that a job which loads slowly delays no other."""
-        if self._preloaded not in (None, job_id):
-            self._spare.close()
-            self._spare = JobSandbox()
+    def _take_spare(self) -> JobSandbox:
+        """Return the sandbox that `_prefetch` may have started, and put a new one in its place."""
         sandbox = self._spare
         self._spare = JobSandbox()
-        self._preloaded = None
         return sandbox
 
     @property
@@ -357,13 +350,12 @@ class JobFinder:
         return profiler.measure(model, samples, worker.cpu_limit)
 
     async def _prefetch(self) -> NoReturn:
-        """Start a sandbox and download and load jobs while their committees form, until canceled.
+        """Start a sandbox and download jobs while their committees form, until canceled.
 
-        No graph runs before validators have accepted it. The node's duties unpin a job that is never joined.
+        No job is loaded before validators have accepted it. The node's duties unpin a job that is never joined.
         """
         tried: set[int] = set()
         allowance = PREFETCH_BYTES
-        seconds_left = PRELOAD_SECONDS
         updates = self.client.poller.subscribe()
         while True:
             with contextlib.suppress(HydraError):  # `_wait_for_job` reports it
@@ -389,28 +381,8 @@ class JobFinder:
                 await asyncio.to_thread(pin_program if self._is_hosted else pin_for_start, self.host.ipfs, spec, tag)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
                 self.report(Notice(text, Topic.PREFETCHED, job=job_id))
-                # Loading beside a job that is being tried would distort its measured speed and free memory.
-                if seconds_left > 0 and not (self._is_hosted or self._taken or self.options.pause_reason()):
-                    seconds_left -= await self._preload(job_id, spec, seconds_left)
             except HydraError as error:  # if it persists, it is reported when the job has started
                 _log.info("job %d: not fetched in advance: %s", job_id, error)
-
-    async def _preload(self, job_id: int, spec: TrainingSpec, seconds: float) -> float:
-        """Load a job into the spare sandbox for at most so many `seconds`, and return how many that took."""
-        sandbox = self._spare = self._take_spare(job_id)
-        self._preloaded = job_id
-
-        def load() -> None:
-            # Closing the sandbox must not cancel the search for a job. `try_out` meets any error again, and reports it.
-            with contextlib.suppress(CancelledError, HydraError):
-                sandbox.open(self.host.ipfs, spec, self.options.worker)
-
-        started = time.monotonic()
-        try:
-            await asyncio.wait_for(asyncio.to_thread(load), seconds)
-        except TimeoutError:
-            self._take_spare().close()  # unless validators have accepted the job, and `_take` has the sandbox by now
-        return time.monotonic() - started
 
 
 def _training_jobs(client: ChainClient, state: State) -> list[int]:

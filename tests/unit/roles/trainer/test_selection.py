@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from concurrent.futures import CancelledError
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -186,33 +185,3 @@ def test_a_job_that_offers_this_wallet_no_more_seats_is_skipped_before_its_downl
         client.history.emit(Seated, job_id=1, trainers=[client.address], taken=[False])
     with pytest.raises(RegistrationError, match="turned down"):
         JobFinder(MagicMock(), client, MagicMock(), MagicMock())._check_before_download(1, MagicMock())
-
-
-class EndlessSandbox:
-    """Loads a job until it is closed."""
-
-    def __init__(self) -> None:
-        self.loading = threading.Event()
-        self.closed = threading.Event()
-
-    def open(self, *_: object) -> None:
-        self.loading.set()
-        self.closed.wait(30)
-        raise CancelledError
-
-    def close(self) -> None:
-        self.closed.set()
-
-
-@pytest.mark.parametrize(("accepted", "seconds"), [(None, 0.05), (8, 30)], ids=["no job", "another job"])
-async def test_a_job_that_no_validator_has_accepted_cannot_keep_a_sandbox_busy(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, accepted: int | None, seconds: float
-) -> None:
-    monkeypatch.setattr(selection, "JobSandbox", EndlessSandbox)
-    finder: Any = JobFinder(MagicMock(), MagicMock(), TrainerOptions(tmp_path), MagicMock())
-    sandbox = finder._spare = EndlessSandbox()
-    preloading = asyncio.create_task(finder._preload(7, MagicMock(), seconds))
-    assert await asyncio.to_thread(sandbox.loading.wait, 30)
-    if accepted:
-        assert not finder._take_spare(accepted).loading.is_set()
-    assert await preloading < 30 and sandbox.closed.is_set()
