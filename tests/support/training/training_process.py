@@ -12,13 +12,13 @@ from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
-from hydra_node.compute.engine.metrics import step_metrics
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import parse
 from hydra_node.p2p.host import Host
+from hydra_node.roles.trainer.session import step_metrics
 from hydra_node.runner.journal import Journal
 from tests.support.training.digits import digits_samples
 from tests.support.training.positions import trained_positions

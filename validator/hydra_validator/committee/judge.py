@@ -2,7 +2,7 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Self, TypeVar
@@ -17,7 +17,6 @@ from hydra_node.events import Event, Listener
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.custody import Custody
 from hydra_validator.committee.workers import Workers
-from hydra_validator.rewards import split
 from hydra_validator.watch import Watch
 
 MAX_REPORT_BYTES = 32_768  # the contract's limit on a voter's report
@@ -181,3 +180,13 @@ def reimburse(rewards: Mapping[str, int], before: Mapping[str, int], challenger:
     if fee and any(gains):
         after[challenger] = after.get(challenger, 0) + sum(cuts)
     return after
+
+
+def split(reward: int, weights: Sequence[int]) -> list[int]:
+    """Split `reward` in proportion to `weights`, rounding down so that the sum never exceeds it.
+
+    >>> split(100, [1, 1, 1])
+    [33, 33, 33]
+    """
+    total = sum(weights)
+    return [reward * weight // total if total else 0 for weight in weights]

@@ -23,7 +23,6 @@ from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.compute.data.sampler_state import Ranges
-from hydra_node.compute.engine import metrics
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, vector_format
@@ -442,7 +441,7 @@ class TrainingSession:
     def _observe(self, step: StepReport) -> None:
         report = self._monitor.report
         self.credited = step.credited
-        fields: dict[str, Any] = metrics.step_metrics(step) | {"launch": self._part.head.launch}
+        fields: dict[str, Any] = step_metrics(step) | {"launch": self._part.head.launch}
         report(Step("", **fields))
         notice = self._low_share.observe(step.shares, step.contributors)
         if notice is not None:
@@ -454,3 +453,21 @@ class TrainingSession:
 
 def _pack(proof: list[Entry], state: TrainState) -> bytearray:
     return bytearray().join(messages.pack_state(proof, *state.buffers()))
+
+
+def step_metrics(report: StepReport) -> dict[str, Any]:
+    """Return a step report as JSON values. `samples_per_s` is swarm-wide."""
+    return {
+        "step": report.step,
+        "loss": None if report.loss is None else round(report.loss, 5),
+        "share": report.shares.get(report.me, 0),
+        "shares": report.shares,
+        "seconds": round(report.seconds, 4),
+        "compute": report.timing and {name: round(value, 4) for name, value in report.timing._asdict().items()},
+        "peers": len(report.shares),
+        "contributors": len(report.contributors),
+        "samples": report.samples,
+        "credited": report.credited,
+        "samples_per_s": round(report.samples / max(report.seconds, 1e-6), 1),
+        "digest": report.digest.hex(),
+    }

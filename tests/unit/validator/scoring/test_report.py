@@ -14,7 +14,7 @@ from hydra_node.chain.rewards import NO_ROOT, RewardTree
 from hydra_node.chain.rewards import leaf as hash_leaf
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
-from hydra_validator.rewards import split
+from hydra_validator.committee.judge import split
 from hydra_validator.scoring.pay import InvitedPlace
 from hydra_validator.scoring.report import PayloadRef, ReportHeader, build, verify
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
