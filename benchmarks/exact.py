@@ -38,8 +38,8 @@ from PIL import Image
 from torch.nn import functional
 
 from benchmarks.support import result
-from hydra_node.compute.exact.seeding import seeded
 from harness.exact_trainer import ExactTrainer
+from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import AdamWSpec
 
 MODE = result.Mode.LOCAL

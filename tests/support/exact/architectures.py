@@ -15,8 +15,8 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from hydra_node.compute.exact.seeding import seeded
 from harness.exact_trainer import ExactTrainer
+from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import AdamWSpec
 
 SAMPLES = 3

@@ -49,14 +49,6 @@ def test_only_the_seed_changes_the_digest():
     assert digest(threads=1) == digest(threads=3) == digest(device="reference") != digest(seed=1)
 
 
-
-
-
-
-
-
-
-
 def trainer_of(model, loss):
     return ExactTrainer.of(model, loss, SgdSpec(lr=0.01), steps=30)
 
