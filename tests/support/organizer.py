@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from playwright.sync_api import Browser, Locator, Page, expect
+from playwright.sync_api import Browser, Dialog, Locator, Page, expect
 
 from hydra_node.devnet.chains import free_port
 from hydra_node.hosting.folder import HostFolder, HostOptions
@@ -74,9 +74,13 @@ def organizer_in(browser: Browser, home: Path) -> Iterator[Organizer]:
     page.set_default_timeout(120_000)
     organizer = Organizer(home, page, [])
     page.on("pageerror", lambda error: print(error.stack))
-    page.on(
-        "dialog", lambda each: (organizer.alerts.append(each.message) if each.type == "alert" else 0, each.accept())
-    )
+
+    def answer(dialog: Dialog) -> None:
+        if dialog.type == "alert":
+            organizer.alerts.append(dialog.message)
+        dialog.accept()
+
+    page.on("dialog", answer)
     try:
         organizer.start()
         yield organizer

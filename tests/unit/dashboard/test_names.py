@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hydra_node.ipfs.http_listener import is_allowed_host
+from hydra_node.web.server import is_allowed_host
 
 
 @pytest.mark.parametrize(

@@ -126,7 +126,7 @@ class FlatModel(Model):
 
         Args:
             program: The job's program.
-            device: "cpu", "auto" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
+            device: "cpu" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
             threads: The CPU threads to use.
             free_bytes: The memory that is left once the program is loaded. See `spare_memory`.
 
@@ -162,10 +162,6 @@ class FlatModel(Model):
     def inputs(self, batch: MicroBatch) -> dict[str, Array]:
         """Return all inputs of a micro-batch's graphs except the frozen ones. The weights are views, not copies."""
         return self._state | batch.inputs
-
-    def score(self, samples: Samples) -> Score:
-        """Run the evaluation graphs, which have no dropout, and sum their outputs over the samples."""
-        return Score(*np.array([(0.0, 0.0, 0.0), *self.score_each(samples)]).sum(axis=0).tolist())
 
     def score_each(self, samples: Samples) -> Iterator[Score]:
         """Yield the outputs of the evaluation graphs for each sample, in the order of the micro-batches."""
