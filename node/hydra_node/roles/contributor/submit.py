@@ -271,7 +271,8 @@ class Submitter:
         committed = await lifecycle.wait_for(client, campaign, lambda _: self._commit_event(opening), "the commitment")
         fee = committed.fee
         count = pluralize(opening.item_count, "item")
-        text = f"submission {submission} {topic}: {count}" + client.about_money(f", fee {client.currency.format(fee)}")
+        cost = client.about_money(f", fee {client.currency.format(fee)}")
+        text = f"submission {submission} {topic}: {count}{cost}"
         details = {"cid": opening.cid, "items": opening.item_count, "fee_wei": fee}
         self._report(Notice(text, topic, submission=submission, details=details))
         return submission

@@ -56,8 +56,10 @@ async def wait_for_replication(client: ChainClient, job: int, report: Listener) 
         noun, result, command = "campaign", "accepted data", f"job wait {job}"
     else:
         noun, result, command = "job", "model", f"job export {job} --out FOLDER"
+    # On a hosted network, the sponsor's computer is usually the host, which must stay on.
+    offline = ", so you may go offline. The refund is automatic" if client.rpc.host_key is None else ""
     text = (
-        f"validators hold the {noun}'s inputs, so you may go offline.{client.about_money(' The refund is automatic.')} "
+        f"validators hold the {noun}'s inputs{offline}. "
         f"They keep the {result} for {lifecycle.RETENTION_DAYS} days after the {noun} ends; to get it, run: "
         + client.command(command)
     )
