@@ -91,7 +91,7 @@ class Volunteer:
             name: What a host calls you. Default: your user name on this computer.
             stake: The total to reach, for all jobs. By default, a wallet with less than the usual stake, which is 100
                 tokens on most networks, stakes what it has, up to ten times that. On a hosted network, it stakes half.
-            min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens, or 0 if hosted.
+            min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens, or any if hosted.
 
         Returns:
             The ID of the daemon's process, which outlives this one.

@@ -23,7 +23,7 @@ def start(
     name: NameOption = "",
     stake: Annotated[str, typer.Option(help="Total stake. Default, for HYDRA only: what a few jobs need.")] = "",
     min_pay: Annotated[
-        str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens; hosted: 0.")
+        str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens; hosted: any.")
     ] = "",
     at_login: Annotated[
         bool | None, typer.Option("--at-login/--not-at-login", help="Start at each login. Default: only if you agree.")

@@ -382,7 +382,7 @@ class Trainer:
             for _ in range(STALL_PARTS):
                 await asyncio.sleep(seconds / STALL_PARTS)
             hourly_pay = (self._session.credited - credited) * self.job.terms.rate_per_sample * 3600 / seconds
-            is_unpaid = hourly_pay < MIN_UTILIZATION * self._options.least_hourly_pay(self._client.currency)
+            is_unpaid = hourly_pay < MIN_UTILIZATION * self._options.least_hourly_pay(self._client)
             if not is_unpaid or self._has_begun() != had_begun:
                 continue
             if not had_begun:

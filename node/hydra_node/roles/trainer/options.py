@@ -60,7 +60,8 @@ class TrainerOptions:
         """Return `min_pay` or its default, in wei. By default, a member of a hosted network works for any pay."""
         if self.min_pay is not None:
             return self.min_pay
-        return client.currency.at_least("0.1") if client.rpc.host_key is None else 0
+        # Not zero, since a trainer notices a stalled job by earning less than this.
+        return client.currency.at_least("0.1") if client.rpc.host_key is None else 1
 
     def planned_stake(self, client: ChainClient) -> int:
         """Return the unallocated stake to reach before joining the next job, in wei. Blocking."""
