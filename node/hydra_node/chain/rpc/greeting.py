@@ -94,7 +94,7 @@ class GreetingReply(msgspec.Struct, frozen=True):
 _ASK_AGAIN = "ask the host for a new link, and run: hydra-node join LINK"
 _WORDING = {
     Refusal.NOT_A_MEMBER: ("the host does not know this member, and may have restored an older backup", _ASK_AGAIN),
-    Refusal.REMOVED: ("the host has removed you from its network", "to stop this computer's work: hydra-node leave"),
+    Refusal.REMOVED: ("the host has removed you from its network", "to stop trying: hydra-node volunteer stop"),
     Refusal.INVALID_INVITATION: ("the host has revoked this invitation, or never made it", _ASK_AGAIN),
     Refusal.USED_INVITATION: ("this invitation is used up", _ASK_AGAIN),
     Refusal.FULL: ("this network has the most members that it can have", "ask the host to remove one"),
