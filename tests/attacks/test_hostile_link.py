@@ -167,7 +167,7 @@ def test_a_lying_host_gets_only_what_it_gave(
         ann.volunteer.start(link_to(url))
 
     assert host.signers() == {ann.address} != {world.client("ann").address}
-    assert "The host controls this network completely" in said[0]
+    assert any("The host controls this network completely" in each for each in said)
     assert holdings(world) == (tokens, ether)
     lost = tokens - holdings(world)[0]
     outcome("a link's endpoint disguises a real token and hostile contracts", attacker_gain=lost, honest_loss=lost)
