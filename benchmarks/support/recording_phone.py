@@ -26,6 +26,7 @@ class RecordingPhone:
         link: The person's own link.
         campaign: The campaign's number.
         record: Returns the person's next clip.
+        clips_at_once: How many clips the person sends in one submission.
         submissions: The page's ID of each submission that it has accepted.
         uploads: For each submission, the monotonic time at which its upload began and the seconds until "Thank you".
     """
@@ -33,16 +34,17 @@ class RecordingPhone:
     link: str
     campaign: int
     record: Callable[[], Clip]
+    clips_at_once: int = CLIPS_AT_ONCE
     submissions: list[str] = field(default_factory=list)
     uploads: list[tuple[float, float]] = field(default_factory=list)
 
     async def contribute(self, clips: int) -> None:
-        """Open the page, and send so many clips, five at a time. Return when the validator may fetch the last ones."""
+        """Open the page, and send so many clips. Return when the validator may fetch the last ones."""
         async with ScriptedPerson.opening(self.link) as person:
             campaign = await person.wait_for_campaign(self.campaign)
             answered: list[int] = []
             while len(answered) < clips:
-                prompts = await person.prompts(self.campaign, min(CLIPS_AT_ONCE, clips - len(answered)), answered)
+                prompts = await person.prompts(self.campaign, min(self.clips_at_once, clips - len(answered)), answered)
                 if not prompts:
                     raise PageRefusedError("the campaign has no sentence left for this speaker")
                 body = encode_recordings(campaign, prompts, self.record)

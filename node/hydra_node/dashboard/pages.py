@@ -145,7 +145,8 @@ def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
     scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
     counts = scores.groups if scores else ()
     groups = campaign_coverage(policy, counts) if policy else []
-    rows = {key: _submission(view, key) for key in _submission_ids(view, number)[:MAX_SUBMISSIONS]}
+    listed = [] if view.is_hosted else _submission_ids(view, number)[:MAX_SUBMISSIONS]  # a host lists people instead
+    rows = {key: _submission(view, key) for key in listed}
     if scores:
         for entry in scores.submissions:
             verdict = {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}

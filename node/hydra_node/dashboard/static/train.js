@@ -2,7 +2,7 @@
 
 import { deleteTask, startTask } from "./api.js";
 import { at, h, nothing, panel, update } from "./dom.js";
-import { capitalized, count, duration, short } from "./format.js";
+import { capitalized, count, duration } from "./format.js";
 import { jobList } from "./overview.js";
 import { computersPanel, volunteerButton } from "./people.js";
 import { button, notes, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
@@ -49,7 +49,7 @@ function choiceCard(name, choice, planned, plan) {
       "p",
       {},
       model === "auto" ? plan.spec.provenance.model || "A small network" : model,
-      `, ${short(passes)} passes over the data`,
+      `, ${Math.max(1, Math.round(passes))} passes over the data`,
     ),
     button(`start-${name}`, `Start the ${name.toLowerCase()} job`, start),
   );
