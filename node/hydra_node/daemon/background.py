@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from filelock import FileLock
+
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
 from hydra_node.daemon import folder_of
@@ -23,6 +25,7 @@ from hydra_node.session.recovery import again_after_restore
 from hydra_node.session.registry import ProcessRecord, find_daemon, processes, request_stop
 from hydra_node.session.session import Session
 from hydra_node.system import autostart, supervisor
+from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import python_command
 
 if TYPE_CHECKING:
@@ -70,11 +73,14 @@ def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor
 
 def ensure_running(session: Session, mode: Mode = Mode.ON_DEMAND) -> ProcessRecord:
     """Return the wallet's daemon. If there is none, start one and wait until it serves. Raises ProcessFailedError."""
-    find = partial(find_daemon, WalletNode(session).folder)
+    folder = WalletNode(session).folder
+    find = partial(find_daemon, folder)
     if record := find():
         return record
     password = session.password() if signs(session) and session.needs_password else None
-    return spawn(session, mode, password).wait_until_ready(find, START_SECONDS)
+    # Of two daemons that start together, one exits, and its starter would report a failure.
+    with FileLock(private_directory(folder) / "starting.lock"):
+        return find() or spawn(session, mode, password).wait_until_ready(find, START_SECONDS)
 
 
 def signs(session: Session) -> bool:

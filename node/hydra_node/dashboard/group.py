@@ -22,10 +22,9 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
     Raises:
         HydraError: The host does not answer.
     """
-    is_volunteering = any(each.state is not TrainerState.STOPPED for each in client.volunteer.status().trainers)
     group: dict[str, Any] = {
         "computers": client.computers(),
-        "is_volunteering": is_volunteering,
+        "is_volunteering": is_volunteering(client),
         "is_owner": network.is_own,
     }
     if not network.is_own:
@@ -39,6 +38,11 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
         "people": network.people(),
         "members": [asdict(each) | {"is_owner": each.address == client.address} for each in members],
     }
+
+
+def is_volunteering(client: Client) -> bool:
+    """Return whether a trainer runs in the client's home, even a paused one."""
+    return any(each.state is not TrainerState.STOPPED for each in client.volunteer.status().trainers)
 
 
 def _invitation(links: InvitationLinks) -> dict[str, Any]:

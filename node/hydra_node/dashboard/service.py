@@ -13,10 +13,11 @@ from typing import NoReturn
 
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import ExportModel
+from hydra_node.dashboard.actions import ExportModel, LendComputer
+from hydra_node.dashboard.group import is_volunteering
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
-from hydra_node.dashboard.tasks import TaskRunner, TaskState
+from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState
 from hydra_node.dashboard.training import is_trained
 from hydra_node.dashboard.view import Watcher
 from hydra_node.errors import HydraError
@@ -72,16 +73,22 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             async with server.running(address, port, tls) as chosen:
                 url = f"{link(address, chosen, secure=tls is not None)}#key={key}"
                 report(DashboardStarted(f"press Ctrl-C to stop; the dashboard is at {url}", url))
-                await _keep_tasks_going(runner, watcher)
+                await _keep_tasks_going(runner, watcher, client)
 
     return session.start(serve, daemon=chain)
 
 
-async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher) -> NoReturn:
+async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher, client: Client) -> NoReturn:
     """Resume interrupted tasks, and export each job that the page has started, whether or not the page is open."""
+    # If the page has lent this computer, a restart must not leave a job waiting for it all night.
+    lending = SavedTask(runner.folder / LendComputer().task_name)
+    if lending.is_done:
+        runner.start(LendComputer())
     while True:
         try:
             runner.resume_interrupted()
+            if lending.is_done and not await asyncio.to_thread(is_volunteering, client):  # its owner has ended that
+                runner.delete(lending)
             for export in await asyncio.to_thread(_due_exports, runner, watcher):
                 runner.start(export)
         except (HydraError, OSError) as error:

@@ -70,6 +70,12 @@ class SavedTask:
         """Return the task's progress, or None if the task has been deleted."""
         return load_record(self.folder / "status.json", TaskStatus)
 
+    @property
+    def is_done(self) -> bool:
+        """Whether the task exists, and has succeeded."""
+        status = self.status()
+        return status is not None and status.state is TaskState.DONE
+
     def save(self, action: PageAction, state: TaskState = TaskState.RUNNING) -> None:
         """Replace the task's action by a new request. Its uploads and any earlier output stay."""
         filesystem.remove(self.folder / "status.json")  # after a crash, it would describe the new action

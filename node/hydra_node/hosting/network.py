@@ -20,7 +20,6 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.keystore import check_name
 from hydra_node.client.client import Client
-from hydra_node.client.volunteer import Volunteer
 from hydra_node.daemon import background, folder_of
 from hydra_node.daemon.onboarding import following_host
 from hydra_node.devnet.services import environment_for
@@ -224,8 +223,6 @@ class HostedNetwork:
             if is_member:
                 with following_host(session):
                     self._update_own_addresses(state)
-                if Volunteer(session).duties():  # `stop` has ended the node that follows the owner's jobs
-                    background.ensure_running(session)
             else:
                 self._join(state)
             if len(self._book().invitations) == 1:  # the owner's own
@@ -237,7 +234,7 @@ class HostedNetwork:
     def stop(self) -> bool:
         """Stop the network, its start after a reboot and the owner's background node. Return whether the network ran.
 
-        No deadline passes meanwhile. `start` has the node follow the owner's jobs again, but not train.
+        No deadline passes meanwhile. After `start`, the node follows the owner's jobs again.
         """
         if not self._folder.exists():
             return False
@@ -247,7 +244,7 @@ class HostedNetwork:
             # The node comes second, so that the chain's clock already stands still when it stops serving.
             if self.is_own:
                 if background.stop(folder_of(self._session.config.home)):
-                    self._session.note("this computer no longer volunteers; to resume: hydra-node volunteer start")
+                    self._session.note("this computer has stopped training too")
                 background.stop(self._session.node_folder, lambda each: each.rank is Rank.SERVICE)
             return was_running
 

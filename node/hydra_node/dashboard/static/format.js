@@ -61,12 +61,13 @@ export function size(bytes) {
   return `${(bytes / 1000 ** power).toLocaleString(undefined, { maximumFractionDigits: 1 })} ${units[power]}`;
 }
 
-/** Format a chain timestamp in local time. The tooltip shows the full date and time zone. */
-export function when(seconds) {
-  const date = new Date(seconds * 1000);
+/** Format a time of the chain, or else of this computer, in local time. The tooltip shows the full date and time zone. */
+export function when(seconds, isWallClock = false) {
+  // A host's clock stands still while the host is down, and so falls behind the wall clock.
+  const date = new Date(isHosted() && !isWallClock ? Date.now() + (seconds - chain.now) * 1000 : seconds * 1000);
   const today = date.toDateString() === new Date().toDateString();
   const text = today
-    ? date.toLocaleTimeString()
+    ? date.toLocaleTimeString(undefined, { timeStyle: "short" })
     : date.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
   return h(
     "time",

@@ -53,7 +53,9 @@ function trainingJob(page, tasks, group) {
   part("model", [hasCheckpoint, page.model, model], () => (hasCheckpoint || model?.error) && modelPanel(page, model));
   part("others", [page.scored_jobs, comparison], () => besideOthers(number, page.scored_jobs, comparison));
   part("curves", page.curves, () => curves(page));
-  part("audits", page.audits, () => audits(page.audits));
+  // A hosted network learns who has computed how much only from the first audit.
+  const hasAudits = !isHosted() || page.audits.settled > 0 || page.audits.trainers.some((each) => each.expelled);
+  part("audits", page.audits, () => hasAudits && audits(page.audits));
 }
 
 function campaign(page, tasks, group) {
@@ -135,7 +137,7 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
     return who.expelled ? line("Expelled after a replay", "bad") : line("No offense found", "quiet");
   };
   const columns = [
-    ["Trainer", (who) => account(who.name, who.account)],
+    ["Trainer", (who) => account(who.name === "page (computer)" ? "Browser tabs" : who.name, who.account)],
     ["Conduct", conduct],
     [isHosted() ? "Samples" : "Samples paid", (who) => count(who.samples), "number"],
     !isHosted() && [

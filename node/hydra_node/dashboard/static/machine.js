@@ -45,7 +45,7 @@ const JOB_COLUMNS = [
 
 function details({ limits, disk_limit: diskLimit, messages }) {
   const pairs = Object.entries(limits).map(([subject, limit]) => [capitalized(subject), limit]);
-  const lines = messages.map(([time, text]) => [when(time), capitalized(text)]).reverse();
+  const lines = messages.map(([time, text]) => [when(time, true), capitalized(text)]).reverse();
   return h(
     "div",
     { class: "columns" },

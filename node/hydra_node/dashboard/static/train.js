@@ -44,11 +44,11 @@ function choiceCard(name, choice, planned, plan) {
     { class: "panel" },
     h("h3", {}, name),
     h("p", { class: "value" }, `About ${duration(Math.max(60, seconds))}`),
-    nothing(computers > 0 ? `with ${ready}` : "once one slow computer has come"),
+    nothing(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
     h(
       "p",
       {},
-      model === "auto" ? plan.spec.provenance.model || "A small network" : model,
+      model === "auto" ? plan.spec.provenance.model?.split("/").at(-1) || "A small network" : model,
       `, ${Math.max(1, Math.round(passes))} passes over the data`,
     ),
     button(`start-${name}`, `Start the ${name.toLowerCase()} job`, start),

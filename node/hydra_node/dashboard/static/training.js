@@ -31,7 +31,7 @@ function metricTile({ validation, holds_out_data: holdsOutData }) {
   }
   const { name, value, step, baseline } = validationMetric(validation);
   const { format } = METRICS[validation.metric];
-  const interval = validation.low !== null && `${format(validation.low)} to ${format(validation.high)}`;
+  const interval = validation.low !== null && `${format(Math.max(0, validation.low))} to ${format(validation.high)}`;
   const details = [interval, step, `${count(validation.samples)} samples`, baseline];
   return tile(`Validation ${name}`, value, details.filter(Boolean).join(" · "));
 }
@@ -39,7 +39,7 @@ function metricTile({ validation, holds_out_data: holdsOutData }) {
 function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
   const timeLeft = (value, ...note) => tile("Time left", value, note);
   const isComplete = progress.certified === progress.steps;
-  if (ended) return timeLeft(isComplete ? "Done" : "Ended", when(endedAt));
+  if (ended) return timeLeft(isComplete ? "Done" : "Ended", !isHosted() && when(endedAt));
   if (isComplete) return timeLeft("Trained", isHosted() ? "the last checks follow" : "pay and refund follow");
   if (progress.stalled_at) return timeLeft("Stalled", "since ", when(progress.stalled_at));
   if (progress.end_at) return timeLeft(until(progress.end_at), "until ", when(progress.end_at));
