@@ -91,9 +91,7 @@ def run_split(corpus: Corpus, rows: int, seed: int) -> Iterator[tuple[str, float
     labels = corpus.labels[given]
     split = split_by_keys(random.integers(2**64, size=rows, dtype=np.uint64), share=None)
     training = given[split.training]
-    probe = fit_probe(
-        corpus.embeddings[training], labels[split.training], np.ones_like(training), len(corpus.label.names)
-    )
+    probe = fit_probe(corpus.embeddings[training], labels[split.training], len(corpus.label.names))
     embeddings = FrozenEmbeddings(np.arange(rows), corpus.embeddings[given], probe.inverse_penalty)
     candidates = [
         baseline.embedding_candidate(embeddings, labels, corpus.label),

@@ -16,9 +16,6 @@ _MAX_PROVENANCE_BYTES = 56 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_SEATS = 64
-MAX_BALANCED_COLUMNS = 8
-MAX_DRAWS = 100
-"""The most times that a sample occurs in one pass over the training split. See `EngineSpec.repeats`."""
 
 _Line = Annotated[Printable, Meta(max_length=256)]
 Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
@@ -67,10 +64,9 @@ class Provenance(Document, frozen=True, kw_only=True):
     """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
 
     `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
-    hub or folder name. `software` lists the
-    sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`. `balanced_by` names the
-    columns whose groups the spec's `repeats` balance. `data_terms` are those of the data, followed by those of the data
-    on which earlier jobs trained the base model.
+    hub or folder name. `software` lists the sponsor's library versions. `title` is the sponsor's name for the job; see
+    `job_title`. `data_terms` are those of the data, followed by those of the data on which earlier jobs trained the
+    base model.
     """
 
     title: Annotated[Printable, Meta(max_length=MAX_TITLE_LENGTH)] = ""
@@ -81,7 +77,6 @@ class Provenance(Document, frozen=True, kw_only=True):
     dataset: _Line = ""
     data_terms: tuple[DataTerms, ...] = ()
     software: _Line = ""
-    balanced_by: Annotated[tuple[_Line, ...], Meta(max_length=MAX_BALANCED_COLUMNS)] = ()
 
     def _validate(self) -> None:
         # Trainers and validators would refuse too large a spec only after its opening fee is paid.
@@ -110,7 +105,6 @@ class EngineSpec(Document, frozen=True, kw_only=True):
             Default time limits follow from it.
         shares: Policy that sizes the local batches.
         validation_split: Fraction of the dataset that is used for evaluation and never trained on.
-        repeats: For each number `n`, the first `n` samples of the training split occur in it once more.
         codec: Quantization of vectors on the wire and on disk; "int8" and "int4" need 1/4 and 1/8 of the bytes.
         max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it too,
             so it bounds what one false step can do even if all trainers collude.
@@ -133,7 +127,6 @@ class EngineSpec(Document, frozen=True, kw_only=True):
     min_link_speed: Annotated[int, Meta(ge=10_000, le=10**11)] = HOME_LINK_SPEED
     shares: Literal["equal", "waterfill", "rl"] = "rl"
     validation_split: Fraction = 0.0
-    repeats: Annotated[tuple[Annotated[int, Meta(ge=1, le=2**32)], ...], Meta(max_length=MAX_DRAWS - 1)] = ()
     codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Meta(ge=0.0, le=1e6)] = 0.0
     clip: Annotated[float, Meta(ge=0.0, le=1e6)] = CLIP_SLACK

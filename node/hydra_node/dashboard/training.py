@@ -15,7 +15,7 @@ from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model
 from hydra_node.dashboard.view import ChainView
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.evaluation import outcome_text, validation_text
-from hydra_node.evaluation.curve import Criterion, ValidationCurve
+from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.evaluation.results import MIN_ROWS, Assessment, Outcome, Slice, SliceKind
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -217,7 +217,6 @@ def _validation(curve: ValidationCurve) -> dict[str, Any] | None:
         "low": score.low,
         "high": score.high,
         "step": best.step,
-        "is_latest": curve.criterion is Criterion.LATEST,
         "samples": curve.samples,
         "baseline": baseline and {"value": baseline.held_out.value, "method": baseline.method},
     }

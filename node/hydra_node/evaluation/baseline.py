@@ -250,7 +250,7 @@ def embedding_candidate(embeddings: FrozenEmbeddings, labels: Labels, label: Col
         return FreeModel(FreeMethod.EMBEDDINGS, arrays, list(label.names))
 
     def fit(features: Any, labels: Labels) -> FreeModel:
-        layer = fit_logistic(features, labels, np.ones(len(labels)), len(label.names), embeddings.inverse_penalty)
+        layer = fit_logistic(features, labels, len(label.names), embeddings.inverse_penalty)
         return as_model(*layer)
 
     probe = as_model(*embeddings.probe) if embeddings.probe else None

@@ -85,7 +85,5 @@ class CheckpointScorer:
         return not self.recipe.task.generates
 
     def _criterion(self) -> Criterion:
-        if self.model.program.spec.repeats:
-            return Criterion.LATEST
         is_classifier = self._has_accuracy() and not isinstance(self.recipe, ModuleRecipe)
         return Criterion.ACCURACY if is_classifier else Criterion.LOSS

@@ -34,8 +34,6 @@ class Criterion(StrEnum):
     """For one class per sample. The loss, which often rises while a classifier still improves, only breaks ties."""
     LOSS = "loss"
     """For every other task."""
-    LATEST = "latest"
-    """For a run with balanced groups. Its validation split is not balanced, and would favor the largest group."""
 
 
 @dataclass(frozen=True)
@@ -95,7 +93,7 @@ class ValidationCurve:
         # Step 0 does not count: a fitted start often gets worse at the peak learning rate before it gets better.
         trained = [point for point in self.points if point.step]
         earlier, recent = trained[:-PATIENCE], trained[-PATIENCE:]
-        if not earlier or self.criterion is Criterion.LATEST:
+        if not earlier:
             return False
         has_lower_loss = min(map(_loss, recent)) < min(map(_loss, earlier))
         has_fewer_errors = min(map(self._error_rate, recent)) < min(map(self._error_rate, earlier))
@@ -129,8 +127,6 @@ class ValidationCurve:
         return None
 
     def _rank(self, point: CurvePoint) -> tuple[float, ...]:
-        if self.criterion is Criterion.LATEST:
-            return point.loss is None, -point.step
         return point.loss is None, self._error_rate(point), _loss(point), -point.step
 
     def _error_rate(self, point: CurvePoint) -> float:

@@ -1,6 +1,6 @@
 """A job's baseline, validation curve and assessment in words, for the terminal, the model card and the dashboard."""
 
-from hydra_node.evaluation.curve import PATIENCE, Criterion, CurvePoint, ValidationCurve
+from hydra_node.evaluation.curve import PATIENCE, CurvePoint, ValidationCurve
 from hydra_node.evaluation.metrics import Estimate, Metric, Verdict
 from hydra_node.evaluation.results import Assessment, Baseline, Slice, WordScore
 from hydra_node.events import Validated
@@ -53,7 +53,7 @@ def announce(curve: ValidationCurve, point: CurvePoint, job: int | None) -> Vali
         text += f" (baseline {curve.baseline.metric.format_value(curve.baseline.held_out.value)})"
     up_to_it = ValidationCurve(curve.points[: curve.points.index(point) + 1], criterion=curve.criterion)
     is_best = point == up_to_it.best
-    if is_best and up_to_it.beats_start and curve.criterion is not Criterion.LATEST:
+    if is_best and up_to_it.beats_start:
         text += ", the best so far"
     return Validated(text, point.step, curve.metrics_at(point), is_best, job=job)
 
@@ -75,8 +75,6 @@ def describe_results(curve: ValidationCurve, checkpoint: str, assessment: Assess
         lines.append("warning: no checkpoint beats the start; try a lower `lr`, fewer --epochs or more data")
     if not point.step:
         lines.append("training has diverged, so this is the model before its first step")
-    elif curve.criterion is Criterion.LATEST:
-        lines.append("this is the latest checkpoint, since the validation split is not balanced like the training")
     else:
         checkpoints = pluralize(len(curve.points) - 1, "checkpoint")
         lines.append(f"step {point.step:,} has the best validation {curve.criterion} of {checkpoints}")

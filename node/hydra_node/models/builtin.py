@@ -26,7 +26,6 @@ from hydra_node.datasets.features import feature_shape, lacks_gaps, one_hot_rang
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.balancing import find_groups
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
 from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, ExportedNetwork, count_outputs
 from hydra_node.models.hyperparameters import (
@@ -116,7 +115,6 @@ def draft(
         outputs = len(label.names)
         label_feed = Feed(name="label", dtype="int32", minimum=0, maximum=outputs - 1)
 
-    group_of = find_groups(data, options.balance_by)
     columns = [Column("input", "array", shape=shape, dtype="float32"), label]
     defaults = table_defaults(len(data)) if is_table else _image_defaults(network, shape)
     split = split_dataset(data, options.validation_split)
@@ -125,8 +123,8 @@ def draft(
         note(line)
     with open_spool() as spool:
         for index, sample in _encode_rows(data, np.union1d(split.training, scored), shape):
-            spool.add(index, [sample], group_of(index))
-        ordered = spool.arrange(scored, options, note)
+            spool.add(index, [sample])
+        ordered = spool.arrange(scored, options.seed)
         dataset = sharded.write(ipfs, columns, ordered.samples, license_name=data.license_name)
 
     module: nn.Module
@@ -147,9 +145,7 @@ def draft(
         dataset=dataset,
         feeds=[Feed(name="input", dtype="float32", shape=shape), label_feed],
         defaults=defaults,
-        schedule=schedule(
-            options, defaults, len(ordered.rows), ordered.held_out, count_trainable(module), repeats=ordered.repeats
-        ),
+        schedule=schedule(options, defaults, len(ordered.rows), ordered.held_out, count_trainable(module)),
         provenance={"description": network.value, "dataset": str(data.cid), "data_terms": data.lineage.terms},
         recipe=recipe,
         split=dataclasses.replace(split, validation=scored),
@@ -199,7 +195,6 @@ def _sample_training(stored: sharded.DatasetReader, held_out: int, seed: int) ->
     """Return as many random samples of a table's training split as its encoding is fitted on."""
     positions = split_order(seed, len(stored)).indices(0, len(stored))[held_out:]
     limit = min(_MAX_SAMPLED_ROWS, 1 + _MAX_SAMPLED_VALUES // math.prod(stored.columns[0].shape))
-    # The first ones would not do, because --balance-by moves the smallest groups there.
     rows = stored.take(np.sort(np.random.default_rng(seed).permutation(positions)[:limit]))
     return _Examples(np.array([row["input"] for row in rows]), np.array([row["label"] for row in rows]))
 

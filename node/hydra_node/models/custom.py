@@ -1,7 +1,6 @@
 """The draft of a job that trains the sponsor's own module, with its own loss, on arrays or a torch dataset."""
 
 import copy
-import logging
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -21,7 +20,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule
 from hydra_node.models.input_fields import find_input_fields
-from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import ModuleRecipe
 from hydra_node.models.sample_order import open_spool
 
@@ -29,8 +28,6 @@ Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
 """Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""
 
 Sample = dict[str, NDArray[Any]]
-
-_log = logging.getLogger(__name__)
 
 
 def draft(
@@ -42,11 +39,10 @@ def draft(
     *,
     padding: Mapping[str, int],
     license_name: str,
-    note: Note = _log.info,
 ) -> Draft:
     """Check and store the sponsor's samples, and return the draft of a job that trains a copy of `module` on them.
 
-    See `hydra_node.JobRequest` for the arguments. `note` receives what was found out about the data.
+    See `hydra_node.JobRequest` for the arguments.
 
     Raises:
         InvalidRequestError: A sample is invalid, or the loss fails on it or does not return one value per sample.
@@ -76,7 +72,7 @@ def draft(
             spool.add(index, [sample])
             keys[index] = key
         split = split_by_keys(keys, options.validation_split)
-        ordered = spool.arrange(split.validation, options, note)
+        ordered = spool.arrange(split.validation, options.seed)
         dataset, lengths = store_samples(ipfs, feeds, ordered.samples, license_name)
     return Draft(
         module=module,

@@ -42,7 +42,7 @@ class FrozenEmbeddings(NamedTuple):
         values: The embeddings, of shape (N, width).
         inverse_penalty: The `C` of the logistic regression that cross-validation on the training rows has preferred.
         probe: The weight (classes, width) and the bias (classes,) of that regression, if it was fitted on all training
-            rows among `rows` with equal weights, and numbers its classes as the dataset does.
+            rows among `rows`, and numbers its classes as the dataset does.
     """
 
     rows: Indices

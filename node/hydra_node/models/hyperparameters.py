@@ -1,7 +1,7 @@
 """The batch size, number of steps and learning rate with which one machine trains, unless the sponsor sets them."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
@@ -119,21 +119,13 @@ def scored_rows(options: TrainingOptions, defaults: Defaults) -> int | None:
 
 def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
     """Return how many of `rows` training rows a job reads; fewer than all if it is shorter than one epoch."""
-    if options.balance_by:
-        return rows  # a random part would lack most rows of the small groups
     if options.steps:
         return min(rows, options.steps * (options.batch or _default_batch(options, defaults)))
     return min(rows, math.ceil(rows * (options.epochs or 1)))
 
 
 def schedule(
-    options: TrainingOptions,
-    defaults: Defaults,
-    samples: int,
-    validation: int,
-    parameters: int,
-    *,
-    repeats: Sequence[int] = (),
+    options: TrainingOptions, defaults: Defaults, samples: int, validation: int, parameters: int
 ) -> dict[str, Any]:
     """Return the fields of an `EngineSpec` that schedule a job.
 
@@ -143,11 +135,12 @@ def schedule(
         samples: Size of the job's dataset.
         validation: How many of them are held out.
         parameters: Number of trainable parameters.
-        repeats: The spec field of that name, which balances groups.
     """
     train = samples - validation
     batch = options.batch or min(_default_batch(options, defaults), train)
-    total = train * options.epochs if options.epochs else _default_samples(defaults, batch, train, repeats)
+    # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
+    default_epochs = max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
+    total = train * (options.epochs or default_epochs)
     if not options.batch and not options.steps:
         batch = max(batch, min(_critical_batch(total), train, defaults.max_batch))
         if options.browsers:
@@ -160,7 +153,6 @@ def schedule(
         **optimizer_fields(options, defaults, batch, steps),
         # The half keeps `int(samples * validation_split)` from rounding down to one less.
         "validation_split": (validation + 0.5) / samples if validation else 0.0,
-        "repeats": tuple(repeats),
         "min_trainers": options.planned_trainers,
         "seed": options.seed,
         "browsers": options.browsers,
@@ -185,18 +177,6 @@ def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, s
         "global_batch": batch,
         "steps": steps,
     }
-
-
-def _default_samples(defaults: Defaults, batch: int, train: int, repeats: Sequence[int]) -> float:
-    """Return how many samples a job draws in all, from `train` samples with these `repeats`."""
-    # Balancing loses its effect once a model has memorized the repeated samples (Sagawa et al. 2020, arXiv 1911.08731).
-    # Epochs therefore count Kish's effective sample size, which is `train` if nothing is repeated.
-    draws = train + sum(repeats)
-    squared_draws = train + sum((2 * earlier + 1) * count for earlier, count in enumerate(repeats, 1))
-    effective = draws**2 / squared_draws
-    # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
-    epochs = max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / effective))
-    return max(epochs * effective, draws)  # a shorter job would miss rows of the largest group
 
 
 def apply_overrides(spec: Spec, overrides: Mapping[str, Any]) -> Spec:

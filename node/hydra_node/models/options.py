@@ -4,13 +4,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
-from msgspec import Meta, ValidationError
+from msgspec import Meta
 
-from hydra_node.compute.spec import MAX_BALANCED_COLUMNS, Provenance
 from hydra_node.datasets.columns import Column, LabelKind, with_role
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.errors import HydraError
 from hydra_node.models.recipe import MAX_LORA_RANK, Task
 from hydra_node.system.options import COMMON, Options
 
@@ -59,8 +58,6 @@ class TrainingOptions(Options):
     """Side of an image, in pixels."""
     validation_split: Annotated[float | None, Meta(ge=0, le=0.9)] = None
     """Fraction of the data to hold out. Default: a tenth. The content of a row decides whether it is held out."""
-    balance_by: Sequence[str] = ()
-    """Columns whose groups count equally in training. The model need not read them, but a paid job publishes them."""
     min_trainers: Annotated[int | None, Meta(ge=1, le=64)] = None
     """Number of trainers that the job needs to start. Default: 2, or 1 for speech on a hosted network."""
     seed: Annotated[int, Meta(ge=0, le=2**32)] = 1
@@ -73,11 +70,6 @@ class TrainingOptions(Options):
             self.reject_changed("--lora", "head_only")
         if self.steps:
             self.reject_changed("--steps", "epochs")
-        try:
-            Provenance(balanced_by=tuple(self.balance_by))
-        except ValidationError:
-            expected = f"at most {MAX_BALANCED_COLUMNS} columns, each with a name of one short line"
-            raise InvalidOptionError("invalid --balance-by", expected=expected) from None
 
     @property
     def planned_trainers(self) -> int:
@@ -96,7 +88,6 @@ class TrainingOptions(Options):
             raise InvalidRequestError(
                 f"--task {self.task} uses no label", remedy="name the columns with --prompt and --completion instead"
             )
-        given = replace(given, keep=(*given.keep, *self.balance_by))
         if self.task is None or given.label_kind:
             return given
         return replace(given, label_kind=self.task.traits.label_kind)

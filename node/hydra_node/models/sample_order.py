@@ -1,8 +1,7 @@
-"""Store a job's samples in the order from which trainers and validators derive its split and its balance.
+"""Store a job's samples in the order from which trainers and validators derive its split.
 
 A spec holds out the samples at certain positions, which follow from its seed. The sponsor moves the samples of the
 held-out rows to those positions, so trainers and validators need to know nothing about how `splitting` chose them.
-In the same way, the sponsor moves the samples that `--balance-by` repeats to the start of the training split.
 """
 
 import io
@@ -19,8 +18,7 @@ from numpy.typing import ArrayLike, NDArray
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets.columns import Row
-from hydra_node.models import balancing
-from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.models.options import InvalidRequestError
 
 
 class OrderedSamples(NamedTuple):
@@ -30,13 +28,11 @@ class OrderedSamples(NamedTuple):
         samples: The samples, which can be read once while their `SampleSpool` is open.
         rows: For each sample, the index of the row of the sponsor's dataset from which the sample was made.
         held_out: The number of validation samples.
-        repeats: The spec's field of that name, which balances groups.
     """
 
     samples: Iterator[Row]
     rows: Indices
     held_out: int
-    repeats: tuple[int, ...]
 
 
 class SampleSpool:
@@ -46,20 +42,16 @@ class SampleSpool:
         self._file = file
         self._offsets = array("q", [0])
         self._rows = array("q")
-        self._groups = array("q")
-        self._group_numbers: dict[str, int] = {}
 
-    def add(self, row: int, samples: Iterable[Row], group: str = "") -> None:
-        """Add the samples of the row with the index `row`, which belongs to `group` under `--balance-by`."""
-        number = self._group_numbers.setdefault(group, len(self._group_numbers))
+    def add(self, row: int, samples: Iterable[Row]) -> None:
+        """Add the samples of the row with the index `row`."""
         for sample in samples:
             self._file.write(msgspec.msgpack.encode(sample, enc_hook=_encode_array))
             self._offsets.append(self._file.tell())
             self._rows.append(row)
-            self._groups.append(number)
 
-    def arrange(self, validation_rows: Indices, options: TrainingOptions, note: Note) -> OrderedSamples:
-        """Return all samples, with those of `validation_rows` at the positions that the job's spec will hold out.
+    def arrange(self, validation_rows: Indices, seed: int) -> OrderedSamples:
+        """Return all samples, with those of `validation_rows` at the positions that a spec with `seed` holds out.
 
         Raises:
             InvalidRequestError: No sample is left for training.
@@ -69,28 +61,15 @@ class SampleSpool:
         held_out = int(is_held_out.sum())
         if held_out == len(rows):
             raise InvalidRequestError("only held-out rows can be read", remedy="pass --validation-split 0")
-        positions = split_order(options.seed, len(rows)).indices(0, len(rows))
+        positions = split_order(seed, len(rows)).indices(0, len(rows))
         order = _swap_into(is_held_out, positions[:held_out])
-        repeats: tuple[int, ...] = ()
-        if options.balance_by:
-            training = positions[held_out:] if held_out else np.arange(len(rows))  # as in `SampleSource.split`
-            order[training], repeats = self._balance(order[training], options.seed, note)
-        return OrderedSamples(map(self._read, order), rows[order], held_out, repeats)
+        return OrderedSamples(map(self._read, order), rows[order], held_out)
 
     def _read(self, index: int) -> Row:
         start, stop = self._offsets[index : index + 2]
         self._file.seek(start)
         sample: Row = msgspec.msgpack.decode(self._file.read(stop - start), ext_hook=_decode_array)
         return sample
-
-    def _balance(self, training: Indices, seed: int, note: Note) -> tuple[Indices, tuple[int, ...]]:
-        """Return the `training` samples with the most often drawn first, and the spec's `repeats` for that order."""
-        groups = np.asarray(self._groups)[training]
-        draws = balancing.count_draws(groups, np.asarray(self._rows)[training], seed)
-        for line in balancing.describe_groups(list(self._group_numbers), groups, draws):
-            note(line)
-        repeats = tuple(int((draws > times).sum()) for times in range(1, draws.max()))
-        return training[np.argsort(-draws, kind="stable")], repeats
 
 
 @contextmanager

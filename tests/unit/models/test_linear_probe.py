@@ -13,20 +13,10 @@ def clusters(labels: np.ndarray, spread: float = 0.2) -> np.ndarray:
 @pytest.mark.parametrize(("present", "classes"), [([0, 1], 2), ([0, 2, 4], 6), ([1], 2)])
 def test_a_probe_scores_every_class_even_if_its_samples_lack_some(present: list[int], classes: int) -> None:
     train, test = np.resize(present, 60), np.resize(present, 90)
-    probe = fit_probe(100 + clusters(train), train, np.ones(60, int), classes)
+    probe = fit_probe(100 + clusters(train), train, classes)
     logits = probe.layer.logits(100 + clusters(test))
     assert logits.shape == (90, classes) and np.isfinite(logits).all()
     assert np.mean(logits.argmax(axis=1) == test) > 0.95
-
-
-def test_a_probe_counts_a_balanced_sample_as_often_as_it_is_drawn() -> None:
-    labels = np.repeat([0, 1], [380, 20])
-    rare = clusters(np.ones(200, int), spread=1)
-    plain, balanced = (
-        fit_probe(clusters(labels, spread=1), labels, 1 + extra * labels, 2).layer.logits(rare).argmax(axis=1).mean()
-        for extra in (0, 18)
-    )
-    assert plain < 0.3 < 0.6 < balanced
 
 
 def test_an_output_layer_does_not_amplify_differences_that_rounding_would_erase() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -71,28 +71,15 @@ class SampleSource(ABC):
         """Return a view of the first `count` samples, or of all if there are fewer."""
         return LazySamples(min(count, len(self)), self.take)
 
-    def with_repeats(self, repeats: Sequence[int]) -> SampleSource:
-        """Return a view of all samples, followed by the first `n` of them for each `n` in `repeats`."""
-        if not repeats:
-            return self
-        # A spec is untrusted, and may repeat more samples than there are.
-        starts = np.cumsum([0, len(self), *(min(count, len(self)) for count in repeats)])
-
-        def read(indices: Indices) -> Samples:
-            parts = np.searchsorted(starts, indices, side="right") - 1
-            return self.take(indices - starts[parts])
-
-        return LazySamples(int(starts[-1]), read)
-
     def split(self, spec: EngineSpec) -> tuple[SampleSource, SampleSource]:
-        """Return views of the (training, validation) split by the spec's seed. Only training has its `repeats`."""
+        """Return views of the (training, validation) split by the spec's seed."""
         count = int(len(self) * spec.validation_split)
         if not count:
-            return self.with_repeats(spec.repeats), self.head(0)
+            return self, self.head(0)
         order = split_order(spec.seed, len(self))
         train = LazySamples(len(self) - count, lambda indices: self.take(order.permute(indices + count)))
         validation = LazySamples(count, lambda indices: self.take(order.permute(indices)))
-        return train.with_repeats(spec.repeats), validation
+        return train, validation
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,12 +14,12 @@ const METRICS = {
 };
 
 /** Describe the figure by which a job is judged, at the checkpoint that an export takes. */
-export function validationMetric({ metric, value, step, is_latest: isLatest, baseline }) {
+export function validationMetric({ metric, value, step, baseline }) {
   const { name, format } = METRICS[metric];
   return {
     name,
     value: format(value),
-    step: `${isLatest ? "" : "best "}at step ${count(step)}`,
+    step: `best at step ${count(step)}`,
     baseline: baseline && `baseline ${format(baseline.value)}`,
   };
 }

@@ -67,8 +67,6 @@ class ReadOptions(Options):
     """Take silent recordings for usable. The rows of a stored dataset are known by their numbers, so all must stay."""
     keep_unused: Annotated[bool, NO_FLAG] = True
     """Also store the columns that training does not use."""
-    keep: Annotated[tuple[str, ...], NO_FLAG] = ()
-    """Columns to store in any case, if the source has them. `drop` then only hides them from the model."""
     keep_speakers: Annotated[bool, NO_FLAG] = False
     """Store the column that names the speaker of each recording, unless it is dropped. A job's split needs it."""
     personal_data: Annotated[PersonalDataChoice, Flag(in_file=False)] = "stop"

@@ -41,7 +41,7 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
             remedy=f"pass {spell_option('--drop', *doubtful)} to leave them out, "
             f"or {spell_option('--use', *doubtful)} to learn from them",
         )
-    settled = {*roles, *omitted, *suspects, *options.keep, *options.skipped_values()}
+    settled = {*roles, *omitted, *suspects, *options.skipped_values()}
     unused = {name: each for name, each in profiles.items() if name not in settled}
     texts = [name for name in inputs if roles[name][0] == "text"]
     if _has_responses(roles):

@@ -101,7 +101,7 @@ class Table:
 
     def scan(self) -> None:
         """Make the first pass, which counts the rows and profiles the columns."""
-        omitted = set(self.options.drop).difference(self.options.keep)
+        omitted = set(self.options.drop)
         self._screening = PersonalDataScan() if self._publishes else None
         for row, where, record in self._records("scanned"):
             for name, value in record.items():
@@ -220,16 +220,16 @@ class Table:
             keep_unused: Whether to keep all columns that training does not use.
             groups: Columns to keep even if training does not use them, each with the kind that it then has.
         """
-        readable = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
+
         column_roles.require_columns([*self.options.drop, *self.options.use], self._all_profiles)
         self._require_skipped_rows()
         omitted = bookkeeping.find(self._all_profiles).difference(self.options.use)
         try:
-            assigned = column_roles.assign(readable, self.options, self._source.context.names, omitted)
+            assigned = column_roles.assign(self.profiles, self.options, self._source.context.names, omitted)
             column_roles.reject_unused_options(self.options, assigned)
-            if flagged := column_checks.find_flags(readable, assigned, self.options):
+            if flagged := column_checks.find_flags(self.profiles, assigned, self.options):
                 raise flagged
-            column_checks.check_guess(readable, assigned, self.options, omitted)
+            column_checks.check_guess(self.profiles, assigned, self.options, omitted)
             self._check_leaks(assigned)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
@@ -237,8 +237,8 @@ class Table:
         tabular = {
             name for name, (kind, role) in assigned.items() if kind in ("number", "category") and role == "input"
         }
-        self._optional = tabular.union(readable.keys() - assigned.keys()).difference(self.options.keep)
-        unread = [name for name in readable if name in omitted and name not in assigned]
+        self._optional = tabular.union(self.profiles.keys() - assigned.keys())
+        unread = [name for name in self.profiles if name in omitted and name not in assigned]
         if tabular and unread:
             self.report(f"  bookkeeping, which is no input unless you pass --use COLUMN: {abbreviate(unread, _SHOWN)}")
         for name, profile in self.profiles.items():
@@ -279,7 +279,7 @@ class Table:
     def _kept_names(self, kinds: Iterable[Kind]) -> list[str]:
         """Return the columns to store although training does not read them, given the `kinds` that it does read."""
         has_speakers = self.options.keep_speakers and "audio" in kinds
-        return [*self.options.keep, *audio.speaker_columns(self.profiles if has_speakers else ())]
+        return audio.speaker_columns(self.profiles) if has_speakers else []
 
     def find_groups(self) -> list[str]:
         """Return the columns whose values repeat as the names of groups do, such as a dialect or a speaker's number.
@@ -562,8 +562,6 @@ class Table:
     def _describe(self, column: Column) -> str:
         profile = self.profiles[column.name]
         counts = profile.counts
-        if column.role == "unused" and column.name in self.options.keep:
-            return f"  {column.name!r}: not read by the model, but stored with the dataset"
         if column.role == "unused" and self.options.keep_speakers and audio.speaker_columns([column.name]):
             return f"  {column.name!r}: tells whose clips to hold out; it is part of the dataset, if that is published"
         if column.role == "unused" and column.kind in ("category", "number"):

@@ -19,7 +19,6 @@ from hydra_node.errors import HydraError
 from hydra_node.events import counted
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
-from hydra_node.models.balancing import find_groups
 from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
@@ -70,7 +69,6 @@ def draft(
         InvalidRequestError: The data does not suit the task, or a row is invalid.
         UnsupportedModelError: The model cannot be loaded or does not support the task.
     """
-    group_of = find_groups(data, options.balance_by)
     folder, origin = base_model.locate(source, note, allow_untrained=True)
     from_scratch = base_model.is_untrained(folder)
     task = options.task or _infer_task(data.columns)
@@ -104,9 +102,9 @@ def draft(
     with open_spool() as spool:
         sizes = Counter[tuple[int, int]]()
         for index, samples in encoded:
-            spool.add(index, samples, group_of(index))
+            spool.add(index, samples)
             sizes.update(map(target_slots.measure, samples) if task.generates else ())
-        ordered = spool.arrange(scored, options, note)
+        ordered = spool.arrange(scored, options.seed)
         dataset, lengths = store_samples(ipfs, feeds, preprocessor.fit_slots(ordered.samples, sizes), data.license_name)
     stored = sharded.open_dataset(ipfs, dataset)
     [shown] = stored.take(
@@ -141,9 +139,7 @@ def draft(
         dataset=dataset,
         feeds=feeds,
         defaults=defaults,
-        schedule=schedule(
-            options, defaults, len(stored), ordered.held_out, count_trainable(module), repeats=ordered.repeats
-        ),
+        schedule=schedule(options, defaults, len(stored), ordered.held_out, count_trainable(module)),
         provenance={
             **origin,
             "description": description,

@@ -43,25 +43,23 @@ class LinearProbe(NamedTuple):
     inverse_penalty: float
 
 
-def fit_probe(features: Floats, labels: Indices, draws: Indices, classes: int) -> LinearProbe:
+def fit_probe(features: Floats, labels: Indices, classes: int) -> LinearProbe:
     """Fit a logistic regression, with the penalty that predicts held-out samples best.
 
     Args:
         features: Shape (N, features), where N is at least FOLDS.
         labels: The class of each sample, of shape (N,). Not every class needs to occur.
-        draws: How many times each sample counts, of shape (N,).
         classes: The number of classes.
     """
-    weights = draws / draws.mean()
     shuffled = np.random.default_rng(0).permutation(len(labels))
     folds = np.array_split(shuffled, FOLDS)
     folds = folds[: 1 + ENOUGH_TUNING_SAMPLES // len(folds[0])]
 
     def held_out_loss(fold: Indices, inverse_penalty: float) -> float:
         rest = np.setdiff1d(shuffled, fold)
-        layer = fit_logistic(features[rest], labels[rest], weights[rest], classes, inverse_penalty)
+        layer = fit_logistic(features[rest], labels[rest], classes, inverse_penalty)
         losses = -log_softmax(layer.logits(features[fold]), axis=1)[np.arange(len(fold)), labels[fold]]
-        return float(np.average(losses, weights=weights[fold]))
+        return float(losses.mean())
 
     def mean_loss(inverse_penalty: float) -> float:
         return float(np.mean([held_out_loss(fold, inverse_penalty) for fold in folds]))
@@ -70,7 +68,7 @@ def fit_probe(features: Floats, labels: Indices, draws: Indices, classes: int) -
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning), ThreadPoolExecutor() as threads:
         losses = dict(zip(INVERSE_PENALTIES, threads.map(mean_loss, INVERSE_PENALTIES), strict=True))
     best = min(losses, key=losses.__getitem__)
-    return LinearProbe(fit_logistic(features, labels, weights, classes, best), losses[best], best)
+    return LinearProbe(fit_logistic(features, labels, classes, best), losses[best], best)
 
 
 def imitate(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
@@ -87,16 +85,14 @@ def imitate(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
     return LinearLayer(ridge.coef_, np.zeros(logits.shape[1]) + ridge.intercept_)
 
 
-def fit_logistic(
-    features: Floats, labels: Indices, weights: Floats, classes: int, inverse_penalty: float
-) -> LinearLayer:
-    """Fit a logistic regression with a given penalty. `weights` (N,) have a mean of 1; see `fit_probe` for the rest."""
+def fit_logistic(features: Floats, labels: Indices, classes: int, inverse_penalty: float) -> LinearLayer:
+    """Fit a logistic regression with a given penalty. See `fit_probe` for the other arguments."""
     center = features.mean(axis=0)
     scale = np.sqrt(features.var(axis=0).sum()) or 1.0
     # One faint, average sample of every class gives a finite, low score to the classes that do not occur.
     inputs = np.concatenate([(features - center) / scale, np.zeros((classes, len(center)), features.dtype)])
     targets = np.concatenate([labels, np.arange(classes)])
-    sample_weights = np.concatenate([weights, np.full(classes, 1 / classes)])
+    sample_weights = np.concatenate([np.ones(len(labels)), np.full(classes, 1 / classes)])
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):  # the limit bounds the time
         fitted = LogisticRegression(C=inverse_penalty, max_iter=100).fit(inputs, targets, sample_weights)
     weight = fitted.coef_ / scale

@@ -88,7 +88,7 @@ def warm_start(
 
 def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, keeps_head: bool) -> FrozenEmbeddings:
     samples = LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
-    training_rows, draws, validation_rows = _choose_rows(drafted, len(data), _affordable(model, drafted, samples))
+    training_rows, validation_rows = _choose_rows(drafted, len(data), _affordable(model, drafted, samples))
     classes = model.config.num_labels
     if len(training_rows) < max(FOLDS, MIN_SAMPLES_PER_CLASS * classes):
         raise _CannotFitError(f"{len(training_rows):,} samples are too few for {classes:,} classes")
@@ -99,9 +99,9 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
         raise _CannotFitError("the model's features are zero or not finite")
     layer = base_model.output_layer(model)
     with threadpool_limits(1):  # sums depend on the threads, and a local run resumes only with the same weights
-        baseline = fit_probe(train.embeddings, train.labels, draws, classes)
+        baseline = fit_probe(train.embeddings, train.labels, classes)
         if not keeps_head:
-            scores = _best_scores(train, draws, baseline)
+            scores = _best_scores(train, baseline)
             if any(each.requires_grad for each in base_model.backbone_parameters(model)):
                 scores /= TEMPERATURE
             _assign(layer, imitate(train.features, scores, has_bias=layer.bias is not None))
@@ -109,8 +109,8 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
     if len(validation_rows):
         embeddings.append(_run_frozen(model, drafted, samples, validation_rows, note).embeddings)
     rows = np.concatenate([training_rows, validation_rows])
-    # The free model ignores a balance, and an inherited output layer may number the classes differently.
-    probe = None if keeps_head or draws.min() < draws.max() else baseline.layer
+    # An inherited output layer may number the classes differently.
+    probe = None if keeps_head else baseline.layer
     return FrozenEmbeddings(rows, np.concatenate(embeddings), baseline.inverse_penalty, probe)
 
 
@@ -132,9 +132,9 @@ def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices
     return FrozenOutputs(*(np.concatenate(parts)[order] for parts in zip(*outputs, strict=True)))
 
 
-def _best_scores(train: FrozenOutputs, draws: Indices, baseline: LinearProbe) -> Floats:
+def _best_scores(train: FrozenOutputs, baseline: LinearProbe) -> Floats:
     """Return the scores of the better probe: usually the baseline for texts, and one on the features for photos."""
-    direct = fit_probe(train.features, train.labels, draws, classes=len(baseline.layer.bias))
+    direct = fit_probe(train.features, train.labels, classes=len(baseline.layer.bias))
     if direct.loss < baseline.loss:
         return direct.layer.logits(train.features)
     return baseline.layer.logits(train.embeddings)
@@ -158,14 +158,13 @@ def _affordable(model: Any, drafted: Draft, samples: SampleSource) -> int:
     return int(MAX_OPERATIONS / operations)
 
 
-def _choose_rows(drafted: Draft, size: int, affordable: int) -> tuple[Indices, Indices, Indices]:
-    """Return the distinct rows that the job trains on first, how often it draws each, and some held-out rows."""
+def _choose_rows(drafted: Draft, size: int, affordable: int) -> tuple[Indices, Indices]:
+    """Return the rows that the job trains on first, and some held-out rows."""
     spec = EngineSpec.make(dataset=str(drafted.dataset), parameters=count_trainable(drafted.module), **drafted.schedule)
     train, validation = LazySamples(size, lambda rows: Samples({"row": rows})).split(spec)
     scored = validation.head(min(MAX_SCORED, affordable // 5)).read_all()
     drawn = train.draw_first(spec, min(MAX_FITTED, affordable - len(scored), len(train)))
-    rows, draws = np.unique(drawn.tensors["row"], return_counts=True)
-    return rows, draws, np.sort(scored.tensors["row"])
+    return np.sort(drawn.tensors["row"]), np.sort(scored.tensors["row"])
 
 
 def _batches(drafted: Draft, samples: SampleSource, rows: Indices) -> Iterator[tuple[Indices, Samples]]:

@@ -114,15 +114,3 @@ def test_half_of_the_inputs_are_held_out_only_on_request(split):
     assert list(map(len, split("mlp", rows, validation_split=0.1))) == [20, 20]
     with pytest.raises(HydraError, match="nothing can be held out"):
         split("mlp", [row | {"x": 0.5} for row in rows], validation_split=0.1)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", ["classes", "photos", "answers"])
-def test_a_short_job_is_balanced_by_a_column_that_the_model_does_not_read(split, tmp_path, kind):
-    model, make_row = KINDS[kind]
-    write_files(tmp_path, {f"{n}.png": picture((15 * n, 0, 0)) for n in range(16)})
-    rows = [make_row(n, n % 2) | {"site": "rare" if n < 6 else "common"} for n in range(16)]
-    train, held_out = split(model, rows, balance_by=["site"], steps=1, batch=2)
-    drawn = [each["row"] for each in train]
-    assert set(drawn) == set(range(16)) - {each["row"] for each in held_out} and held_out
-    assert sum(row < 6 for row in drawn) == len(drawn) / 2

@@ -35,9 +35,7 @@ def curve_of(losses, accuracies=None, criterion=Criterion.LOSS) -> ValidationCur
     return ValidationCurve(tuple(points), 100, criterion)
 
 
-@pytest.mark.parametrize(
-    ("criterion", "step"), [(Criterion.LOSS, 10), (Criterion.ACCURACY, 20), (Criterion.LATEST, 30)]
-)
+@pytest.mark.parametrize(("criterion", "step"), [(Criterion.LOSS, 10), (Criterion.ACCURACY, 20)])
 def test_the_best_checkpoint_follows_the_criterion_and_has_never_diverged(criterion, step):
     assert curve_of([2, 0.5, 0.6, 0.7, None], [0.1, 0.8, 0.9, 0.9, 1], criterion).best.step == step
 

@@ -149,7 +149,6 @@ def render_card(
         "Dataset license": repr(Lineage(origin.data_terms).license_name)[1:-1],  # untrusted, so on one line
         "Training": f"{spec.steps:,} steps of {spec.global_batch:,} samples",
         "Checkpoint": f"after {pluralize(trained.step, 'step')}" + ("" if trained.is_final else ", not final"),
-        "Training samples balanced by": ", ".join(origin.balanced_by),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Program CID (graphs and initial weights)": spec.program,
         "Arithmetic": f"exact, version {spec.arithmetic}",

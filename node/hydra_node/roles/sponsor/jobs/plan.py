@@ -57,7 +57,7 @@ class JobPlan(NamedTuple):
         trainers: The addresses of the only trainers that may join. Empty if the sponsor names none.
         is_hosted: Whether the job was planned for a network that admits only the members of a host.
         check: The result of comparing the program's gradient with PyTorch's.
-        train: Number of training samples, without their repeats.
+        train: Number of training samples.
         validation: The held-out rows, and the baseline with which the trained model will be compared on them.
         micro_batch: The most samples that a trainer computes at once.
         examples: A few training samples.
@@ -146,7 +146,7 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
 
         draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=request.model == AUTO_MODEL)
         if publishes:
-            training_data.warn_of_sensitive_columns(ipfs, dataset, options.balance_by, report, is_hosted=is_hosted)
+            training_data.warn_of_recordings(ipfs, dataset, report, is_hosted=is_hosted)
     else:
         from hydra_node.models import compiler, custom
 
@@ -159,10 +159,9 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             options,
             padding=request.padding,
             license_name=request.license_name,
-            note=note,
         )
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
-    provenance = {**draft.provenance, "title": request.title, "software": software, "balanced_by": options.balance_by}
+    provenance = {**draft.provenance, "title": request.title, "software": software}
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
@@ -259,8 +258,7 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
         speakers=split.speakers,
         speaker_names=tuple(split.speaker_names[row] for row in rows) if split.speaker_names else (),
         caveat=split.caveat,
-        # The free model ignores --balance-by, and would win on held-out rows that are not balanced either.
-        may_export_baseline=request.model == AUTO_MODEL and not request.training.balance_by,
+        may_export_baseline=request.model == AUTO_MODEL,
     )
     if isinstance(draft.recipe, ModuleRecipe):
         return validation

@@ -92,7 +92,7 @@ class JobRequest(Options):
     early_stopping: Annotated[bool, Flag("--early-stopping/--no-early-stopping")] = True
     """Stop once three checkpoints in a row do no better on the held-out rows, and refund the rest. Default: on.
 
-    It has no effect without held-out rows, or with `balance_by`, since the held-out rows are not balanced.
+    It has no effect without held-out rows.
     """
     details: Annotated[bool, Flag(in_file=False)] = False
     """Show the whole plan, with its steps, traffic, audits and limits."""
@@ -137,8 +137,6 @@ class JobRequest(Options):
             raise InvalidOptionError(
                 "only your own code can run your module on a test set", remedy="remove --test, and use Job.load_into"
             )
-        self.training.reject_changed(
-            "your own module", "task", "lora", "head_only", "max_length", "image_size", "balance_by"
-        )
-        self.training.reject_changed("your own module", "target_language")
+        inapplicable = ("task", "lora", "head_only", "max_length", "image_size", "target_language")
+        self.training.reject_changed("your own module", *inapplicable)
         self.columns.reject_changed("your own module")

@@ -139,27 +139,12 @@ def _show(
     return event
 
 
-def _describe_balance(plan: JobPlan) -> str:
-    spec = plan.spec
-    if not spec.provenance.balanced_by:
-        return ""
-    columns = " and ".join(spec.provenance.balanced_by)
-    if not spec.repeats:
-        return f"by {columns}, which changes nothing for this data"
-    draws = len(spec.repeats) + 1
-    text = f"by {columns}: samples of small groups are drawn up to {draws} times as often; validation is not balanced"
-    full_pass = plan.train + sum(spec.repeats)
-    if spec.steps * spec.global_batch < full_pass:
-        text += f"; to reach every sample, the job would need --epochs {math.ceil(full_pass / plan.train)}"
-    return text
-
-
 def _describe_publicity(plan: JobPlan) -> str:
     return "the host and the trainers get them" if plan.is_hosted else "they become public"
 
 
 def _may_stop_early(request: JobRequest, plan: JobPlan) -> bool:
-    return request.early_stopping and bool(plan.validation.samples) and not plan.spec.repeats
+    return request.early_stopping and bool(plan.validation.samples)
 
 
 def _describe_baseline(plan: JobPlan) -> str:
@@ -183,7 +168,6 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
         "speed": f"{format_number(plan.samples_per_s)} samples/s on one core of this machine",
         "data": f"{plan.train:,} training and {plan.validation.samples:,} validation samples; {publicity}",
         "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
-        "balance": _describe_balance(plan),
         "training": f"{spec.steps:,} steps of {spec.global_batch:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, "
         f"{spec.optimizer.name} with learning rate {spec.optimizer.lr:g}",

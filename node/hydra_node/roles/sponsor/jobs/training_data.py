@@ -57,7 +57,7 @@ def gather(
         return only.cid
     unread = (column.name for part in parts.values() for column in with_role(part.columns, "unused"))
     has_recordings = any(column.kind == "audio" for part in parts.values() for column in part.columns)
-    keep = [*options.keep, *audio.speaker_columns(unread if has_recordings else ())]
+    keep = audio.speaker_columns(unread if has_recordings else ())
     return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=keep)
 
 
@@ -83,23 +83,14 @@ def default_model(columns: Sequence[Column]) -> str:
     return TEXT_MODEL if with_role(columns, "label") else CHAT_MODEL
 
 
-def warn_of_sensitive_columns(
-    ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener, *, is_hosted: bool
-) -> None:
-    """Warn that a paid job gives away any recordings, and the unread columns by which it balances."""
+def warn_of_recordings(ipfs: IpfsClient, dataset: Cid, report: Listener, *, is_hosted: bool) -> None:
+    """Warn that a paid job gives away any recordings, and the names of their speakers."""
     columns = sharded.open_dataset(ipfs, dataset).declared_columns
     seen = "known to its trainers" if is_hosted else "public"
     if any(column.kind == "audio" for column in columns):
         report(Notice(f"warning: this job makes its recordings {seen}: {audio.VOICE_WARNING}"))
         for name in audio.speaker_columns(column.name for column in columns):
             report(Notice(f"warning: the speakers in column {name!r} become {seen} too; use numbers for their names"))
-    unused = with_role(columns, "unused")
-    for name in (column.name for column in unused if column.name in balance_by):
-        text = (
-            f"warning: balancing by {name!r} makes every row's value in that column {seen}, although the model does "
-            "not read it; to keep it private, balance without it, or train with --local"
-        )
-        report(Notice(text))
 
 
 def _reject_final_export(model: str | Path) -> None:
