@@ -91,7 +91,6 @@ if TYPE_CHECKING:
     from hydra_node.session.config import Config as Config
     from hydra_node.session.limits import Limits as Limits
     from hydra_node.session.operation import Operation as Operation
-    from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
 
