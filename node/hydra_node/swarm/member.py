@@ -6,6 +6,7 @@ all-reduce.
 
 import contextlib
 import math
+import os
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -18,13 +19,13 @@ from torch.optim.lr_scheduler import LRScheduler
 
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.sampler_state import SamplerState
+from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm.data import DRY_RUN_SAMPLES, BatchSource, Collate
 from hydra_node.swarm.dry_run import DryRun, LossObserver
-from hydra_node.swarm.errors import CallOrderError
+from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.model import MONITOR, LoopModel
 from hydra_node.swarm.network import NetworkThread
-from hydra_node.swarm.ranks import ROOT_RANK, Command, Ranks
 from hydra_node.swarm.setup import Setup
 from hydra_node.swarm.update import NO_SCALER, Stateful, UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
@@ -112,7 +113,7 @@ class Swarm:
 
     Every member runs the same program and starts from one member's parameters. The result is that of one process that
     trains on the global batches. Members may join late, leave or crash; they download the current state when they
-    (re)join. Under torchrun, all processes together are one member.
+    (re)join. For several GPUs, start one member for each.
 
     Not thread-safe. Entering the context makes the process retain freed memory (`hydra_node.system.allocator`).
 
@@ -129,10 +130,9 @@ class Swarm:
         ```
     """
 
-    def __init__(self, job: SwarmJob, ranks: Ranks, network: NetworkThread | None) -> None:
+    def __init__(self, job: SwarmJob, network: NetworkThread) -> None:
         self.job = job
-        self._ranks = ranks
-        self._network = network  # only rank 0 has one
+        self._network = network
         self._model: LoopModel | None = None
         self._workload: LoopWorkload | None = None
         self._local_batch: LocalBatch | None = None
@@ -160,14 +160,14 @@ class Swarm:
         Returns:
             A context manager that connects on entry (raising `DirectoryBusyError` if `folder` is in use).
         """
-        ranks = Ranks.connect()
+        if os.environ.get("WORLD_SIZE", "1") != "1":  # each of these processes would silently train alone
+            raise UnsupportedLoopError("torchrun has started this program", remedy="start one member for each GPU")
         folder = None if folder is None else Path(folder)
-        return cls(job, ranks, NetworkThread(job, listen, folder) if ranks.rank == ROOT_RANK else None)
+        return cls(job, NetworkThread(job, listen, folder))
 
     def __enter__(self) -> Self:
         allocator.retain_freed_memory()
-        if self._network is not None:
-            self._network.start()
+        self._network.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -176,16 +176,18 @@ class Swarm:
             self._accumulator.undo_local_steps()
         if self._model is not None:
             self._model.guard.close()
-        if self._network is not None:
-            self._leave(self._network, failed=kind is not None)
-        elif kind is None and self._has_started:
-            while self._wait(until=lambda: False) is not None:
-                pass  # torchrun's other ranks follow rank 0 until it stops
+        if self.steps < self.job.steps:
+            self._network.leave()
+        if self._workload is not None:
+            self._workload.decline_until_end(self._local_batch)
+        self._network.join()
+        if kind is None:
+            self._network.raise_if_failed()
 
     @property
     def address(self) -> str:
-        """This member's multiaddr, for other members' `SwarmJob.bootstrap`. Empty on torchrun's other ranks."""
-        return self._network.address if self._network else ""
+        """This member's multiaddr, for other members' `SwarmJob.bootstrap`."""
+        return self._network.address
 
     @property
     def steps(self) -> int:
@@ -214,8 +216,7 @@ class Swarm:
         Call it on every remaining member, only if the others are gone for good. If they are merely cut off, both sides
         keep training, and one loses its progress when they meet again. The request lapses with the next step.
         """
-        if self._network is not None:
-            self._network.take_over()
+        self._network.take_over()
 
     def batches(
         self,
@@ -268,9 +269,7 @@ class Swarm:
 
             positions = self._next_positions()
             if positions is not None:
-                own = self._ranks.share(positions)
-                self._accumulator = Accumulator(model, own, len(positions), source.micro_batch_size)
-                self._submit_and_wait_if_done(self._accumulator)  # a rank may have no samples
+                self._accumulator = Accumulator(model, positions, len(positions), source.micro_batch_size)
             elif self.steps == reported:
                 return
 
@@ -364,10 +363,8 @@ class Swarm:
         self._has_started = True
 
         setup = Setup.of(self.job.describe() | data | model.describe(), model.describe_start())
-        self._ranks.compare(setup)
-        if self._network is not None:
-            self._workload = LoopWorkload(model, self._network.peer_id, self._ranks, self._network.senders)
-            self._network.train(self._workload, setup)
+        self._workload = LoopWorkload(model, self._network.peer_id, self._network.senders)
+        self._network.train(self._workload, setup)
 
     def _remaining_micro_batches(self, source: BatchSource) -> Iterator[Any]:
         if self._accumulator is None or self._accumulator.is_done:
@@ -381,15 +378,13 @@ class Swarm:
     def _add(self, weight: float, metrics: Mapping[str, float]) -> None:
         assert self._accumulator is not None
         self._accumulator.add(weight, metrics)
-        self._submit_and_wait_if_done(self._accumulator)
+        if self._accumulator.is_done:
+            self._submit_and_wait(self._accumulator.vector)
 
-    def _submit_and_wait_if_done(self, accumulator: Accumulator) -> None:
-        """After the last micro-batch, submit the contribution and wait for the step or for more positions."""
-        if not accumulator.is_done:
-            return
-        self._ranks.reduce(accumulator.vector)
-        if self._local_batch is not None:
-            self._local_batch.submit(accumulator.vector)
+    def _submit_and_wait(self, contribution: Vector) -> None:
+        """Submit this member's contribution, and wait for the step or for more positions."""
+        assert self._local_batch is not None
+        self._local_batch.submit(contribution)
         before = self.steps
         self._queued_positions = self._wait(until=lambda: self.steps > before)
 
@@ -406,27 +401,12 @@ class Swarm:
 
     def _wait(self, until: Callable[[], bool]) -> Indices | None:
         """Apply the swarm's steps until it assigns positions; return None once `until()` holds or it has ended."""
-        assert self._model is not None
-        if self._network is None or self._workload is None:
-            return self._ranks.follow(self._model, until)
+        assert self._workload is not None
         self._local_batch = self._workload.next_local_batch(until)
         if self._local_batch is None:
             self._network.raise_if_failed()
             return None
-        self._ranks.send(Command.BATCH, self._local_batch.positions)
         return self._local_batch.positions
-
-    def _leave(self, network: NetworkThread, *, failed: bool) -> None:
-        if self.steps < self.job.steps:
-            network.leave()
-        if failed:
-            self._ranks.detach()
-        if self._workload is not None:
-            self._workload.decline_until_end(self._local_batch)
-        self._ranks.send(Command.STOP)
-        network.join()
-        if not failed:
-            network.raise_if_failed()
 
 
 def _as_tuple(value: _T | Sequence[_T] | None) -> tuple[_T, ...]:

@@ -199,6 +199,10 @@ class LoopModel:
 
     # The swarm's side
 
+    def end_replay(self) -> None:
+        """Note that the member has caught up with the swarm, and takes part from the next step on."""
+        self.is_replaying = False
+
     def adopt(self, vector: Vector) -> None:
         """Load the parameters and buffers from another member's `values`."""
         with self._modifying(), torch.no_grad():

@@ -30,7 +30,6 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm import update
 from hydra_node.swarm.errors import TrainingInterruptedError
 from hydra_node.swarm.model import LoopModel
-from hydra_node.swarm.ranks import Command, Ranks
 from hydra_node.system.processes import WAKE_SECONDS
 
 log = logging.getLogger(__name__)
@@ -85,13 +84,12 @@ class LoopWorkload:
     `digest` is a hash chain over the initial state and the results.
     """
 
-    def __init__(self, model: LoopModel, me: str, ranks: Ranks, senders: Sequence[str] = ()) -> None:
+    def __init__(self, model: LoopModel, me: str, senders: Sequence[str] = ()) -> None:
         self.step = 0
         self.sampler_state = SamplerState()
         self.digest = b""
         self._model = model
         self._me = me
-        self._ranks = ranks
         self._senders = senders
         self._global_batch = model.job.samples_per_all_reduce
         self._planner = Planner(model.job.shares, self._global_batch)
@@ -158,7 +156,7 @@ class LoopWorkload:
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
         if self._model.is_replaying:
-            await self._defer(self._announce_catch_up)
+            await self._defer(self._model.end_replay)
         if not ranges:
             return Contribution(self._model.layout.zeros(), 0, Telemetry(0, 0.0))
         if step == 0:
@@ -191,7 +189,6 @@ class LoopWorkload:
             return self._advance_to(committed.step + 1, blake3(self.digest + committed.record.result_digest).digest())
         # If the first member failed before broadcasting, every member keeps its own parameters.
         if sum(committed.record.samples):
-            self._ranks.send(Command.ADOPT, committed.vector)
             self._model.adopt(committed.vector)
         return self._advance_to(1, blake3(self._model.digest() + repr(self._model.describe_start()).encode()).digest())
 
@@ -207,8 +204,6 @@ class LoopWorkload:
             raise InvalidStateError(f"received a state for step {saved_step}", expected=f"step {step}")
         self._consistent = False
         self._model.load_state(model_state)
-        if self._ranks.count > 1:
-            self._ranks.send(Command.LOAD, self._model.dump())
         self.sampler_state = msgspec.convert(sampler_state, SamplerState)
         self._partial = partial
         return self._advance_to(step, bytes.fromhex(digest))
@@ -245,12 +240,7 @@ class LoopWorkload:
             self._partial = (samples, total) if self._missing else None
             vector = total.numpy() / np.float32(max(1, samples))
         if self._partial is None:
-            self._ranks.send(Command.APPLY, vector)
             self._model.apply(vector)
-
-    def _announce_catch_up(self) -> None:
-        self._ranks.send(Command.CAUGHT_UP)
-        self._model.is_replaying = False
 
     def _advance_to(self, step: int, digest: bytes) -> bytes:
         self.step = step

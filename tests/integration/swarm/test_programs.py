@@ -1,6 +1,5 @@
-"""torchrun and the example, with real processes and models."""
+"""The example that fine-tunes a ResNet, with real processes and a real model."""
 
-import contextlib
 import re
 import subprocess
 import sys
@@ -9,37 +8,11 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-import hydra_node
-from tests.integration.swarm.test_habits import MASKED, global_batches
 from tests.support.hub import require_model
 from tests.support.paths import ROOT
-from tests.support.training.loops import HUNG_SECONDS, JOB, Loop, distance
+from tests.support.training.loops import HUNG_SECONDS
 
 pytestmark = pytest.mark.slow
-RANK = """
-import os, sys
-from dataclasses import replace
-from hydra_node import Swarm
-from tests.integration.swarm.test_habits import JOB, MASKED, Loop, make_model
-with Swarm.join(replace(JOB, bootstrap=(sys.argv[1],))) as swarm:
-    Loop(make_model(seed=int(os.environ["RANK"])), data=MASKED).train(swarm)
-os.write(1, f"digest {swarm.digest.hex()}\\n".encode())  # one write, because the ranks share the pipe
-"""
-
-
-def test_the_ranks_of_torchrun_are_one_member() -> None:
-    torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]
-    loop, plain = Loop(data=MASKED), Loop(data=MASKED)
-    with contextlib.ExitStack() as stack:
-        with hydra_node.Swarm.join(JOB) as swarm:
-            command = [*torchrun, sys.executable, "-c", RANK, swarm.address]
-            ranks = stack.enter_context(subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True))
-            stack.callback(ranks.terminate)
-            start, found = loop.values(), loop.train(swarm)
-        printed = ranks.communicate(timeout=HUNG_SECONDS)[0]
-    assert re.findall(r"digest ([0-9a-f]{64})", printed) == [swarm.digest.hex()] * 2
-    assert list(swarm.sampler_state.credited.values()) == [120, 120]
-    assert distance(found, plain.train_alone(global_batches(MASKED)), start) < 1e-5
 
 
 def run_twice(example: str, data: Path, weights: str, *options: str) -> str:
