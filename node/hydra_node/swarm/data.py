@@ -103,7 +103,7 @@ class BatchSource:
         workers = {name: getattr(loader, name) for name in _WORKER_OPTIONS}
         if is_stream:
             samples = DataLoader(self._dataset, None, collate_fn=_unchanged, generator=torch.Generator(), **workers)
-            self._dataset = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.samples_per_all_reduce))
+            self._dataset = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.global_batch))
             workers = {}
         elif loader is not data or isinstance(sampler, RandomSampler):
             self._sampler = Sampler(job.seed, len(cast(Sized, loader.dataset)))

@@ -27,10 +27,6 @@ class SwarmJob:
             peers never starts training alone.
         invitation: A secret, such as `secrets.token_urlsafe()`, without which no peer can join or fetch the model.
         private_data: Whether each member trains on a dataset of its own. Its gradients still reach the others.
-        local_steps: Optimizer steps per all-reduce. With more than 1, members train apart and an outer optimizer
-            applies the mean of their updates (DiLoCo, Douillard et al. 2023). It must divide `steps`.
-        outer_lr: Learning rate of the outer optimizer for `local_steps`, which is SGD with Nesterov momentum.
-        outer_momentum: Momentum of the outer optimizer.
         codec: "fp32", or the lossy "int8" or "int4", which send 1/4 and 1/8 of the bytes.
         start_step: Steps that were taken before the checkpoint that the program has loaded. The data continues there.
 
@@ -47,18 +43,14 @@ class SwarmJob:
     bootstrap: tuple[str, ...] = ()
     invitation: str | None = field(default=None, repr=False)
     private_data: bool = False
-    local_steps: int = 1
-    outer_lr: float = 0.7
-    outer_momentum: float = 0.9
     codec: CodecName = "fp32"
     start_step: int = 0
 
     def __post_init__(self) -> None:
-        counts = self.steps, self.global_batch, self.min_trainers, self.local_steps
+        counts = self.steps, self.global_batch, self.min_trainers
         requirements = {
-            "positive steps, global_batch, min_trainers and local_steps": min(counts) > 0,
+            "positive steps, global_batch and min_trainers": min(counts) > 0,
             "a start_step from 0 to steps": 0 <= self.start_step <= self.steps,
-            "steps that are a multiple of local_steps": (self.steps - self.start_step) % max(1, self.local_steps) == 0,
             f"a codec among {', '.join(CODECS)}": self.codec in CODECS,
             f"an invitation of at least {MIN_INVITATION_LENGTH} characters": (
                 self.invitation is None or len(self.invitation) >= MIN_INVITATION_LENGTH
@@ -80,11 +72,7 @@ class SwarmJob:
     @property
     def all_reduces(self) -> int:
         """The all-reduces from `start_step` to the end, if no member fails."""
-        return (self.steps - self.start_step) // self.local_steps
-
-    @property
-    def samples_per_all_reduce(self) -> int:
-        return self.global_batch * self.local_steps
+        return self.steps - self.start_step
 
     @property
     def is_lossy(self) -> bool:

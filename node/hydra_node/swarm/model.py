@@ -32,7 +32,7 @@ _MIN_SPACED_LIMIT = 2**24
 class Parts(NamedTuple):
     """Views of one vector. Each is a sum over micro-batches, divided by the number of samples."""
 
-    gradient: Vector  # times its weight; with local steps, the change of the parameters, negated
+    gradient: Vector  # times its weight
     weight: Vector  # (1,) the denominator of the loss
     share: Vector  # (1,) the samples
     learning_rate: Vector  # (1,) the sum of the learning rates, by which members notice different schedules
@@ -120,7 +120,6 @@ class LoopModel:
         self.layout = VectorLayout(
             elements, len(self._parameters), len(self.metrics), buffer_elements, lossy=job.is_lossy
         )
-        self._outer_velocity = torch.zeros(elements if job.local_steps > 1 else 0)
 
     @classmethod
     def of(cls, job: SwarmJob, rule: UpdateRule, modules: Modules, metrics: Iterable[str]) -> Self:
@@ -171,10 +170,10 @@ class LoopModel:
         for (module, name), value in zip(self._places, self._buffers, strict=True):
             module.get_buffer(name).copy_(value)
 
-    def add_status(self, parts: Parts, share: float) -> None:
-        """Complete the `parts` of a `share` of the member's samples, and undo the changes to the buffers."""
-        parts.share[:] = share
-        parts.learning_rate[:] = share * self.rule.learning_rate
+    def add_status(self, parts: Parts) -> None:
+        """Complete the `parts` of the member's contribution, and undo the changes to the buffers."""
+        parts.share[:] = 1
+        parts.learning_rate[:] = self.rule.learning_rate
         parts.trainable[:] = [each.requires_grad for each in self._parameters]
         parts.frozen[:] = 1 - parts.trainable
         for (module, name), (before, part) in zip(self._places, _paired(self._buffers, parts.buffers), strict=True):
@@ -184,7 +183,7 @@ class LoopModel:
                     f"the buffer {name} of a {type(module).__name__} changed its shape",
                     remedy="register it with persistent=False",
                 )
-            part.copy_(torch.where(now == before, 0, now.float() - _finite(before).float()) * share)
+            part.copy_(torch.where(now == before, 0, now.float() - _finite(before).float()))
         self.reset_buffers()
         if self.rule.scaler.is_enabled() and not np.isfinite(parts.gradient).all():
             parts.gradient[:] = 0
@@ -211,18 +210,16 @@ class LoopModel:
                 # Infinite masks and large integers did not survive the transfer, but are usually the same anyway.
                 tensor.copy_(torch.where(theirs == tensor.nan_to_num().float(), tensor, theirs.to(tensor.dtype)))
 
-    def apply(self, vector: Vector, *, inner: bool = False) -> None:
-        """Apply the result of an all-reduce, or with `inner` the member's own vector in a local step.
+    def apply(self, vector: Vector) -> None:
+        """Apply the result of an all-reduce.
 
         Raises:
             SetupMismatchError: The members disagree on the learning rate or on which parameters are frozen.
         """
         parts = self.layout.split(vector)
         self._check_agreement(parts)
-        steps = 1 if inner else self.job.local_steps
-        if not inner:
-            means = np.divide(parts.metrics, np.where(parts.metric_weights > 0, parts.metric_weights, np.nan))
-            self.metrics = dict(zip(self.metric_names, means.tolist(), strict=True))
+        means = np.divide(parts.metrics, np.where(parts.metric_weights > 0, parts.metric_weights, np.nan))
+        self.metrics = dict(zip(self.metric_names, means.tolist(), strict=True))
 
         constants = _spot_checksums(self._constants)
         with self._modifying():
@@ -230,15 +227,12 @@ class LoopModel:
                 change = (part if buffer.is_floating_point() else part.round().long()).to(buffer.device)
                 buffer.copy_(torch.where(change == 0, buffer, _finite(buffer) + change))
             self.reset_buffers()
-            if steps > 1:
-                self._step_outer_optimizer(parts)
-            else:
-                self._set_gradients(parts)
-                self.metrics |= self.rule.step_optimizers()
+            self._set_gradients(parts)
+            self.metrics |= self.rule.step_optimizers()
             for buffer, (module, name) in zip(self._buffers, self._places, strict=True):
                 buffer.copy_(module.get_buffer(name).detach())  # step hooks may have changed it
-            self.steps += steps
-            self.rule.step_schedulers(steps, math.nan if inner else self.metrics[MONITOR])
+            self.steps += 1
+            self.rule.step_schedulers(self.metrics[MONITOR])
         if constants != _spot_checksums(self._constants):
             raise UnsupportedLoopError(
                 "a step hook modifies parameters that no optimizer holds, so a member that joins would not get them",
@@ -247,7 +241,7 @@ class LoopModel:
 
     def state(self) -> dict[str, Any]:
         """Return all replicated state, without copying it."""
-        tensors = [*self._masters, *self._buffers, self._outer_velocity]
+        tensors = [*self._masters, *self._buffers]
         return {"steps": self.steps, "tensors": tensors, "rule": self.rule.state()}
 
     def load_state(self, state: Mapping[str, Any]) -> None:
@@ -342,17 +336,6 @@ class LoopModel:
                 if parts.overflow[0] > 0:
                     gradient.fill_(math.inf)  # makes every member's scaler skip the step
                 parameter.grad = gradient.to_sparse(1) if parameter in self._sparse else gradient
-
-    @torch.no_grad()
-    def _step_outer_optimizer(self, parts: Parts) -> None:
-        """Apply the mean change of the members' parameters by SGD with Nesterov momentum."""
-        velocity = self._outer_velocity.numpy()
-        velocity *= self.job.outer_momentum
-        velocity += parts.gradient
-        change = (parts.gradient + velocity * self.job.outer_momentum) * self.job.outer_lr
-        for index, (master, part) in enumerate(_paired(self._masters, change)):
-            if parts.trainable[index] > 0:
-                master.sub_(part.to(master.device))
 
 
 def _finite(buffer: Tensor) -> Tensor:

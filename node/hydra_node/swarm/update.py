@@ -69,13 +69,12 @@ class UpdateRule:
             self.scaler.update()
         return metrics
 
-    def step_schedulers(self, count: int, monitor: float) -> None:
-        """Advance by `count` steps. ReduceLROnPlateau receives `monitor` instead, unless that is NaN."""
+    def step_schedulers(self, monitor: float) -> None:
+        """Advance by one step. ReduceLROnPlateau receives `monitor` instead, unless that is NaN."""
         for scheduler in self.schedulers:
             vars(getattr(scheduler, "optimizer", scheduler))["_opt_called"] = True  # or it warns of a skipped step
             if not isinstance(scheduler, ReduceLROnPlateau):
-                for _ in range(count):
-                    scheduler.step()
+                scheduler.step()
             elif not math.isnan(monitor):
                 scheduler.step(monitor)
 
@@ -113,8 +112,6 @@ class UpdateRule:
                 raise UnsupportedLoopError(f"a parameter is {each.dtype}", expected="float32, bfloat16 or float16")
         if any(isinstance(each, torch.optim.LBFGS) for each in self.optimizers):
             raise UnsupportedLoopError("LBFGS needs several losses in each step", remedy="use another optimizer")
-        if job.local_steps > 1 and (self.scaler.is_enabled() or self.extra_state):
-            raise UnsupportedLoopError("local steps support no GradScaler or extra_state", remedy="use local_steps=1")
         for scheduler in self.schedulers:
             if not isinstance(scheduler, ReduceLROnPlateau) and getattr(scheduler, "last_epoch", 0) > job.start_step:
                 raise UnsupportedLoopError(

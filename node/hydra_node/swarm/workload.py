@@ -91,7 +91,7 @@ class LoopWorkload:
         self._model = model
         self._me = me
         self._senders = senders
-        self._global_batch = model.job.samples_per_all_reduce
+        self._global_batch = model.job.global_batch
         self._planner = Planner(model.job.shares, self._global_batch)
         self._low_share = LowShareMonitor(me)
         self._partial: tuple[int, torch.Tensor] | None = None  # the samples of an incomplete batch, and their sum
@@ -210,8 +210,7 @@ class LoopWorkload:
 
     @property
     def _applied_batches(self) -> int:
-        job = self._model.job
-        return (self._model.steps - job.start_step) // job.local_steps
+        return self._model.steps - self._model.job.start_step
 
     @property
     def _missing(self) -> int:

@@ -294,26 +294,12 @@ def test_private_data_is_used_once_per_epoch_by_its_owner() -> None:
     assert sorted(seen[1][16:46]) == [*range(30)] and sorted(seen[0][16:58]) == [*range(30, 72)]
 
 
-def test_local_steps_match_diloco() -> None:
-    job, batches = replace(JOB, local_steps=5), global_batches(Loop().data)
-    values, velocity = (start := Loop().values()), torch.tensor(0.0)
-    for first in (0, 5):
-        samples, ends = [sample for batch in batches[first : first + 5] for sample in batch], []
-        for share in (samples[:60], samples[60:]):
-            nn.utils.vector_to_parameters(values.clone(), (loop := Loop()).model.parameters())
-            ends.append(loop.train_alone(share[index : index + 12] for index in range(0, 60, 12)))
-        change = values - (ends[0] + ends[1]) / 2
-        velocity = job.outer_momentum * velocity + change
-        values = values - job.outer_lr * (change + job.outer_momentum * velocity)
-    assert distance(train_together([Loop(), Loop()], job), values, start) < 1e-5
-
-
-@pytest.mark.parametrize(("codec", "local_steps", "error"), [("int8", 1, 0.05), ("int4", 5, 0.4)])
-def test_compression_stays_near_the_exact_result(codec: Any, local_steps: int, error: float) -> None:
-    job, start = replace(JOB, local_steps=local_steps), Loop(make_model(nn.BatchNorm2d(4))).values()
+@pytest.mark.parametrize(("codec", "error"), [("int8", 0.05), ("int4", 0.4)])
+def test_compression_stays_near_the_exact_result(codec: Any, error: float) -> None:
+    start = Loop(make_model(nn.BatchNorm2d(4))).values()
     exact, lossy = (
         train_together([Loop(make_model(nn.BatchNorm2d(4))) for _ in range(2)], each)
-        for each in (job, replace(job, codec=codec))
+        for each in (JOB, replace(JOB, codec=codec))
     )
     assert 0 < distance(lossy, exact, start) < error
 
