@@ -13,9 +13,6 @@ from hydra_node.errors import UnsupportedModelError
 
 RECIPE_FILE = "recipe.json"
 WEIGHTS_FILE = "model.safetensors"
-ADAPTER_FOLDER = "adapter"
-UNROUNDED_FOLDER = "float32"
-ADAPTER_FILE = "adapter_model.safetensors"
 TEMPLATE_FILE = "chat_template.jinja"
 ORIGINAL_TEMPLATE_FILE = "chat_template.original.txt"
 """Holds a stranger's template. No library reads a file of this name."""
@@ -25,12 +22,7 @@ VOCABULARIES = (
     *("bpe.codes", "dict.txt"),
 )
 SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
-EXPORTED_FILES = (
-    *("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS),
-    *(TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE),
-    *(f"{ADAPTER_FOLDER}/{name}" for name in ("adapter_config.json", ADAPTER_FILE)),
-    *(f"{UNROUNDED_FOLDER}/{name}" for name in ("config.json", "generation_config.json", WEIGHTS_FILE)),
-)
+EXPORTED_FILES = ("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS, TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE)
 """All that a rebuilt transformers model can consist of."""
 SCALES_PREFIX = "scales/"
 """Precedes the name of an 8-bit weight to name its scales, in the file from which a model is rebuilt."""
@@ -133,14 +125,6 @@ class ModelSize(NamedTuple):
     gigabytes: int
 
 
-class FloatType(StrEnum):
-    """The type in which a checkpoint stores its weights, by its name in torch."""
-
-    FLOAT32 = "float32"
-    BFLOAT16 = "bfloat16"
-    FLOAT16 = "float16"
-
-
 class PromptFormat(StrEnum):
     """What a language model has seen between a prompt and its response: nothing, a newline, or its chat template."""
 
@@ -153,7 +137,6 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     """A transformers model, whose config and tokenizer or image processor are next to the recipe.
 
     `trained_tokens` are the IDs whose rows of the output layer are trained along with LoRA adapters.
-    `dtype` is that of the base model's checkpoint, and so that of the export.
     `columns` are those of the source data, and `prompt_format` says how a language model has read them.
     """
 
@@ -161,14 +144,8 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     lora: Annotated[int, msgspec.Meta(ge=0, le=MAX_LORA_RANK)] = 0
     head_only: bool = False
     trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
-    dtype: FloatType = FloatType.FLOAT32
     columns: tuple[Column, ...] = ()
     prompt_format: PromptFormat = PromptFormat.PLAIN
-
-    @property
-    def needs_unrounded_copy(self) -> bool:
-        """Whether an export rounds trained base weights, whose changes are often smaller than a step of 16 bits."""
-        return self.dtype is not FloatType.FLOAT32 and not self.lora and not self.head_only
 
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""

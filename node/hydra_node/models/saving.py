@@ -45,8 +45,8 @@ def read_recipe(program: Program) -> Recipe:
 def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
     """Write the model that a program describes, with the trainable weights `parameters`, into an empty folder.
 
-    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. It gets
-    the type of its base model's checkpoint. Any other model is written in float32.
+    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. Every
+    model is written in float32.
 
     Raises:
         UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much
@@ -61,7 +61,6 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
         # A sandbox that was taken over could add a transformers.py, which the model card's example would import.
         for name in EXPORTED_FILES:
             if (scratch / name).is_file():
-                (folder / name).parent.mkdir(exist_ok=True)
                 filesystem.replace(scratch / name, folder / name)
 
 

@@ -8,13 +8,13 @@ from importlib import resources
 
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting.card import escape_markdown
-from hydra_node.models.recipe import ADAPTER_FOLDER, UNROUNDED_FOLDER, FloatType, PromptFormat, Task, TransformersRecipe
+from hydra_node.models.recipe import PromptFormat, Task, TransformersRecipe
 
 _LOAD_TEXT_MODEL = """\
 from transformers import {auto_class}, AutoTokenizer
 
 tokenizer = AutoTokenizer.from_pretrained(".")
-model = {auto_class}.from_pretrained({arguments})
+model = {auto_class}.from_pretrained(".")
 """
 _LOAD_IMAGE_MODEL = """\
 import numpy as np
@@ -22,14 +22,14 @@ from PIL import Image, ImageOps
 from transformers import AutoImageProcessor, {auto_class}
 
 processor = AutoImageProcessor.from_pretrained(".", backend="pil")
-model = {auto_class}.from_pretrained({arguments})
+model = {auto_class}.from_pretrained(".")
 """
 _LOAD_SPEECH_MODEL = """\
 from transformers import {auto_class}, AutoProcessor, logging
 
 logging.set_verbosity_error()  # Whisper's `generate` warns of its own use of a deprecated argument
 processor = AutoProcessor.from_pretrained(".")
-model = {auto_class}.from_pretrained({arguments})
+model = {auto_class}.from_pretrained(".")
 """
 _TRANSCRIBE = """
 
@@ -96,28 +96,13 @@ def predict(prompt):
     tokens = model.generate(input_ids=ids, attention_mask=ids.new_ones(ids.shape))
     return tokenizer.decode(tokens[0, ids.shape[1] :], skip_special_tokens=True)
 """
-_ADAPTER = """\
-The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model that is named above.
-If that is an earlier job or export, use its export at that step, and not the pretrained model from which it started:
-```python
-from peft import PeftModel
-from transformers import AutoConfig, {auto_class}{imports}
-
-config = AutoConfig.from_pretrained(".")
-base = {auto_class}.from_pretrained(
-    "BASE MODEL", config=config, dtype="float32", {option}
-)
-model = PeftModel.from_pretrained(base, "{folder}")
-```
-"""
 
 
 def describe_usage(recipe: TransformersRecipe) -> str:
     """Return the section's text in Markdown. Its first block of code defines `predict`."""
     code = f"```python\n{usage_code(recipe)}```\n"
     faster = _FASTER_WHISPER if recipe.task is Task.TRANSCRIPTION else ""
-    parts = (_introduction(recipe), code, faster, _describe_rounding(recipe), _adapter_usage(recipe))
-    return "\n".join(filter(None, parts))
+    return "\n".join(filter(None, (_introduction(recipe), code, faster)))
 
 
 def usage_code(recipe: TransformersRecipe) -> str:
@@ -147,14 +132,9 @@ def input_code(recipe: TransformersRecipe) -> str:
 
 def loading_code(recipe: TransformersRecipe) -> str:
     """Return Python code that loads an export as `model`, together with its `tokenizer` or `processor`."""
-    arguments = '"."'
-    if recipe.needs_unrounded_copy:
-        arguments += f', subfolder="{UNROUNDED_FOLDER}"'
-    elif recipe.dtype is not FloatType.FLOAT32:
-        arguments += ', dtype="float32"'  # as the job computed
     templates = {Task.IMAGE_CLASSIFICATION: _LOAD_IMAGE_MODEL, Task.TRANSCRIPTION: _LOAD_SPEECH_MODEL}
     template = templates.get(recipe.task, _LOAD_TEXT_MODEL)
-    return template.format(auto_class=recipe.task.traits.auto_class, arguments=arguments)
+    return template.format(auto_class=recipe.task.traits.auto_class)
 
 
 def _predicting_code(recipe: TransformersRecipe) -> str:
@@ -169,25 +149,3 @@ def _predicting_code(recipe: TransformersRecipe) -> str:
     ends_line = recipe.prompt_format is PromptFormat.LINE
     text = r'prompt if prompt[-1:].isspace() else prompt + "\n"' if ends_line else "prompt"
     return _ENCODE_TEXT.format(text=text) + _CONTINUE
-
-
-def _adapter_usage(recipe: TransformersRecipe) -> str:
-    if not recipe.lora:
-        return ""
-    if recipe.task.generates:
-        imports, option = ", GenerationConfig", 'generation_config=GenerationConfig.from_pretrained(".")'
-    else:
-        imports, option = "", "ignore_mismatched_sizes=True"  # the adapter replaces the head
-    auto_class = recipe.task.traits.auto_class
-    return _ADAPTER.format(folder=ADAPTER_FOLDER, auto_class=auto_class, imports=imports, option=option)
-
-
-def _describe_rounding(recipe: TransformersRecipe) -> str:
-    if recipe.dtype is FloatType.FLOAT32 or recipe.head_only:
-        return ""
-    measured = f"The validation split was measured before the weights were rounded to {recipe.dtype}"
-    if recipe.needs_unrounded_copy:
-        remedy = "The code loads them as they were trained. Without `subfolder`, it takes half the memory."
-    else:
-        remedy = "The adapter is not rounded: to predict with the model as it was trained, load it as follows."
-    return f"{measured}, which can undo much of a short training.\n{remedy}\n"

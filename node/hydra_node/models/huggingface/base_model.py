@@ -22,7 +22,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import begin_stage
 from hydra_node.models.huggingface import heads, token_rows
 from hydra_node.models.options import ANOTHER_MODEL, Note
-from hydra_node.models.recipe import UNROUNDED_FOLDER, WEIGHTS_FILE, FloatType, Task, TransformersRecipe
+from hydra_node.models.recipe import Task, TransformersRecipe
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
@@ -33,7 +33,7 @@ SMALL_MODEL = 5_000_000
 """Parameters up to which exchanging all of them is cheap."""
 MAX_WIDENED_BYTES = 1 << 29
 """A larger checkpoint stays in its 16 bits, mapped from its files. torch then widens a weight for each use."""
-_HALF_TYPES = {"BF16": FloatType.BFLOAT16, "F16": FloatType.FLOAT16}
+_HALF_TYPES = {"BF16": torch.bfloat16, "F16": torch.float16}
 
 
 def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[Path, dict[str, str]]:
@@ -95,18 +95,12 @@ def is_untrained(folder: Path) -> bool:
     return (folder / "config.json").is_file() and not any(path.suffix in _WEIGHT_SUFFIXES for path in folder.rglob("*"))
 
 
-def weights_folder(folder: Path) -> Path:
-    """Return where a model's most exact weights are. An export in 16 bits may also hold them as they were trained."""
-    unrounded = folder / UNROUNDED_FOLDER
-    return unrounded if (unrounded / WEIGHTS_FILE).is_file() else folder
-
-
-def checkpoint_dtype(folder: Path) -> FloatType:
+def _checkpoint_dtype(folder: Path) -> torch.dtype:
     """Return the type of most weights in a model's files, which its config may omit or misstate. Default: float32."""
-    elements = Counter({FloatType.FLOAT32: 0})
+    elements = Counter({torch.float32: 0})
     with library_errors(f"read the weights in {folder}"):
         for _, stored in _stored_tensors(folder):
-            elements[_HALF_TYPES.get(stored.get_dtype(), FloatType.FLOAT32)] += math.prod(stored.get_shape())
+            elements[_HALF_TYPES.get(stored.get_dtype(), torch.float32)] += math.prod(stored.get_shape())
     return max(elements, key=elements.__getitem__)
 
 
@@ -217,21 +211,18 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
         with library_errors("build the model"), seeded(seed):
             return model_class(config)
 
-    if weights_folder(folder) != folder:
-        note(f"starting from the unrounded weights in the model's subfolder {UNROUNDED_FOLDER}")
-        folder = weights_folder(folder)
     is_large = sum(path.stat().st_size for path in folder.glob("model*.safetensors")) > MAX_WIDENED_BYTES
-    dtype = checkpoint_dtype(folder) if is_large else FloatType.FLOAT32
+    dtype = _checkpoint_dtype(folder) if is_large else torch.float32
     with library_errors(f"load the weights in {folder}"), seeded(seed):
         model, info = model_class.from_pretrained(
             folder,
             config=config,
-            dtype=getattr(torch, dtype),
+            dtype=dtype,
             use_safetensors=True,
             ignore_mismatched_sizes=True,
             output_loading_info=True,
         )
-        if dtype is not FloatType.FLOAT32:
+        if dtype is not torch.float32:
             _restore_other_types(model, folder, dtype)
         if not head.is_unchanged:
             # A head for other classes may happen to have the right shape.
@@ -247,7 +238,7 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     return model
 
 
-def _restore_other_types(model: nn.Module, folder: Path, dtype: FloatType) -> None:
+def _restore_other_types(model: nn.Module, folder: Path, dtype: torch.dtype) -> None:
     """Undo the rounding of the tensors that a checkpoint keeps in another type than most, such as norms in float32."""
     loaded = model.state_dict(keep_vars=True)
     for stored_name, stored in _stored_tensors(folder):

@@ -119,15 +119,8 @@ def draft(
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
     check_round_trip(files, preprocessor, list(_read_rows(data, rows[:CHECKED_ROWS])))
-    dtype = base_model.checkpoint_dtype(base_model.weights_folder(folder))
     recipe = TransformersRecipe(
-        task,
-        options.lora or 0,
-        options.head_only,
-        tokens,
-        dtype,
-        data.used_columns(),
-        preprocessor.prompt_format,
+        task, options.lora or 0, options.head_only, tokens, data.used_columns(), preprocessor.prompt_format
     )
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()

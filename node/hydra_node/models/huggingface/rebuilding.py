@@ -5,7 +5,6 @@ tensors match the config, and which adapter belongs to which of them. Each tenso
 """
 
 import math
-import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,16 +20,12 @@ from hydra_node.compute.exact.weights import CompactWeight, Encoding, widen
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface import base_model, processor_files
 from hydra_node.models.recipe import (
-    ADAPTER_FILE,
-    ADAPTER_FOLDER,
     SCALES_PREFIX,
-    UNROUNDED_FOLDER,
     WEIGHTS_FILE,
     TransformersRecipe,
 )
 
 _ADAPTER_NAME = "default"
-_PEFT_PREFIX = "base_model.model."
 
 
 def save_transformers(
@@ -38,8 +33,8 @@ def save_transformers(
 ) -> None:
     """Write a model, with any adapters merged, and its tokenizer or image processor.
 
-    The adapters are also written alone, in peft's format, into the subfolder ADAPTER_FOLDER. If all weights
-    were trained and are rounded to 16 bits, the subfolder UNROUNDED_FOLDER holds them in float32.
+    The weights are written in float32 whatever the base model's type, because what a short job has changed is often
+    smaller than the gap between two numbers of 16 bits.
 
     Args:
         recipe: The job's task and adapters.
@@ -59,19 +54,13 @@ def save_transformers(
         model = _Model.build(recipe, config, tensors)
         if recipe.lora:
             model.add_adapters()
-            model.save_adapters(folder / ADAPTER_FOLDER)
-        if recipe.needs_unrounded_copy:
-            model.save(folder / UNROUNDED_FOLDER, torch.float32)
-        model.save(folder, getattr(torch, recipe.dtype))
+        model.save(folder)
         if model.skeleton.can_generate():
             model.skeleton.generation_config.save_pretrained(folder)
     for file in folder.glob("generation_config.json"):  # derived from the sponsor's config
         files.setdefault(file.name, file.read_bytes())
     with pretrained.library_errors("save the tokenizer or image processor"):
         processor_files.write(files, folder, is_own=is_own)
-    if recipe.needs_unrounded_copy:
-        for file in folder.glob("generation_config.json"):  # only now that it is harmless
-            shutil.copyfile(file, folder / UNROUNDED_FOLDER / file.name)
 
 
 @dataclass
@@ -84,7 +73,6 @@ class _Model:
         stored_names: The name in `file` of each tensor. Elsewhere, names are those of the model without adapters.
         skeleton: The model, with placeholders for its weights.
         placeholders: The model's tensors that a checkpoint holds. Tied ones appear once.
-        adapted: peft's wrapper of the skeleton, once there is one.
     """
 
     recipe: TransformersRecipe
@@ -92,7 +80,6 @@ class _Model:
     stored_names: Mapping[str, str]
     skeleton: Any
     placeholders: Mapping[str, Tensor]
-    adapted: Any = None
 
     @classmethod
     def build(cls, recipe: TransformersRecipe, config: Any, file: Path) -> Self:
@@ -117,54 +104,27 @@ class _Model:
 
     def add_adapters(self) -> None:
         """Add the trained adapters to the skeleton."""
-        self.adapted = base_model.select_trainable(self.skeleton, self.recipe)
-        for name, adapter in self.adapted.named_parameters():
+        adapted = base_model.select_trainable(self.skeleton, self.recipe)
+        for name, adapter in adapted.named_parameters():
             if ".lora_" in name:
                 adapter.copy_(self._read(name))
 
-    def save(self, folder: Path, dtype: torch.dtype) -> None:
+    def save(self, folder: Path) -> None:
         """Write the config and the merged weights, as `save_pretrained` would."""
         config = self.skeleton.config
         config.architectures = [type(self.skeleton).__name__]
         for part in filter(None, (config, *(getattr(config, name) for name in config.sub_configs))):
-            part.dtype = dtype
+            part.dtype = torch.float32
         config.save_pretrained(folder)
 
-        # Some architectures name weights that need all 32 bits.
-        sensitive = getattr(self.skeleton, "_keep_in_fp32_modules_strict", None) or ()
         templates = {}
         for name, placeholder in self.placeholders.items():
-            keeps_type = any(part in name for part in sensitive)
-            is_rounded = placeholder.is_floating_point() and not keeps_type
-            templates[name] = placeholder.to("meta", dtype if is_rounded else placeholder.dtype)
+            dtype = torch.float32 if placeholder.is_floating_point() else placeholder.dtype
+            templates[name] = placeholder.to("meta", dtype)
         _write_tensors(folder / WEIGHTS_FILE, templates, self._merged)
 
-    def save_adapters(self, folder: Path) -> None:
-        """Write all that was trained into a new folder, in float32, for `peft.PeftModel.from_pretrained`."""
-        settings = self.adapted.peft_config[_ADAPTER_NAME]
-        tensors = {
-            name.removeprefix(_PEFT_PREFIX).replace(f".{_ADAPTER_NAME}.", "."): adapter
-            for name, adapter in self.adapted.named_parameters()
-            if f".{_ADAPTER_NAME}." in name
-        }
-        head = {name.rpartition(".")[0] for name, each in self.placeholders.items() if each.requires_grad}
-        settings.modules_to_save = sorted(head) or None
-        tensors |= {name: self._merged(name) for name in self.placeholders if name.rpartition(".")[0] in head}
-        if self.recipe.trained_tokens:
-            # If the output layer is tied, this is the embedding, from which peft ties it again.
-            name = next(name for name, each in self.placeholders.items() if self._has_trained_rows(each))
-            layer = name.removesuffix(".weight")
-            tokens = list(self.recipe.trained_tokens)
-            settings.trainable_token_indices = {layer: tokens}
-            tensors[f"{layer}.token_adapter.trainable_tokens_delta"] = self._merged(name)[tokens]  # not differences
-        settings.inference_mode = True
-        settings.base_model_name_or_path = None
-        settings.save_pretrained(folder)
-        prefixed = {_PEFT_PREFIX + name: tensor for name, tensor in tensors.items()}
-        _write_tensors(folder / ADAPTER_FILE, prefixed, prefixed.__getitem__)
-
     def _merged(self, name: str) -> Tensor:
-        """Return a tensor with what its adapter learned. The sum is in float32, so that it is rounded only once."""
+        """Return a tensor with what its adapter learned."""
         tensor = self._read(self.stored_names[name])
         if self._has_trained_rows(self.placeholders[name]):
             tokens = torch.tensor(self.recipe.trained_tokens)
@@ -175,7 +135,7 @@ class _Model:
         return tensor
 
     def _has_trained_rows(self, placeholder: Tensor) -> bool:
-        if self.adapted is None or not self.recipe.trained_tokens:
+        if not (self.recipe.lora and self.recipe.trained_tokens):
             return False
         return placeholder is self.skeleton.get_output_embeddings().weight
 

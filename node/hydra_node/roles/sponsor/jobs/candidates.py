@@ -24,7 +24,7 @@ from hydra_node.events import begin_stage, counted
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.free_model import FREE_MODEL_FILE, FreeMethod
-from hydra_node.models.recipe import ADAPTER_FOLDER, RECIPE_FILE, ModuleRecipe, Recipe, Task, TransformersRecipe
+from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
@@ -86,7 +86,6 @@ class Candidates:
             return folder
         needs_pretrained_model = validation.baseline.method == FreeMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
-        filesystem.discard(folder / ADAPTER_FOLDER)
         (folder / FREE_MODEL_FILE).write_bytes(validation.free_model)
         return folder
 

@@ -14,7 +14,7 @@ from hydra_node.models.exported.free_model import FreeMethod
 from hydra_node.models.exported.script import SCRIPT_FILE
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.exported.usage import usage_code
-from hydra_node.models.recipe import WEIGHTS_FILE, FloatType, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
+from hydra_node.models.recipe import WEIGHTS_FILE, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
 from hydra_node.protocol.jobs.head import Certification
 from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
@@ -35,6 +35,7 @@ tags: [hydra]
 
 ## Usage
 {usage}"""
+_ROUNDED_WEIGHTS = "float32. The job had the frozen weights only in 8 bits, so they differ slightly from the originals"
 _FACTS_OF_THE_DATA = ("Dataset CID", "Dataset license", "Input columns", "Predicted column")
 
 
@@ -70,13 +71,6 @@ def _usage(recipe: Recipe, free_method: FreeMethod | None) -> str:
         return f"{from_a_shell}```python\n{usage_code(recipe)}\n```\n"
     code = f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
     return f"```python\n{code}\n```\n"
-
-
-def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
-    dtype = recipe.dtype if isinstance(recipe, TransformersRecipe) else FloatType.FLOAT32
-    if has_8_bits:
-        return f"{dtype}. The job had the frozen weights only in 8 bits, so they differ slightly from the original ones"
-    return dtype
 
 
 def _describe_columns(recipe: NetworkRecipe, role: columns.Role) -> str:
@@ -141,7 +135,7 @@ def render_card(
     facts = {
         "Title": job_title(spec),
         "Model": describe_model(spec),
-        "Weights": _describe_weights(recipe, has_8_bits),
+        "Weights": _ROUNDED_WEIGHTS if has_8_bits else "float32",
         "Base model": origin.model,
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",

@@ -1,6 +1,4 @@
-"""An export has its base model's type, and its adapter gives the same outputs on that base model."""
-
-import re
+"""An export holds exactly what was trained, in float32, whatever its base model's type."""
 
 import numpy as np
 import pytest
@@ -16,7 +14,6 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models import memory_plan, saving
 from hydra_node.models.compiler import draft_model
-from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs import trained_model
 from tests.support.training.exports import export_folder
@@ -44,20 +41,13 @@ def save_base(kind, folder, dtype, **config):
 
 
 def create_job(ipfs, base, data, lora=2):
-    """Return a job's program, and parameters that differ everywhere from the initial ones."""
+    """Return a job's module and program, and parameters that differ everywhere from the initial ones."""
     options = TrainingOptions(lora=lora, steps=2, batch=2)
     draft = draft_model(ipfs, str(base), sharded.write(ipfs, *data, license_name="MIT"), options, lambda _: None)
     program = open_program(ipfs, store_program(ipfs, draft, options))
     parameters = program.read_parameters()
     parameters += np.random.default_rng(0).normal(0, 0.1, parameters.shape)
-    return program, parameters
-
-
-def load_as_the_card_says(recipe, base):
-    _, code = re.findall(r"```python\n(.*?)```", describe_usage(recipe), re.DOTALL)
-    variables = {}
-    exec(code.replace('"BASE MODEL"', repr(str(base))), variables)
-    return variables["model"]
+    return draft.module, program, parameters
 
 
 @pytest.mark.parametrize(
@@ -70,50 +60,45 @@ def load_as_the_card_says(recipe, base):
         ("bert", {}, CLASSES, torch.float16),
     ],
 )
-def test_the_adapter_on_the_base_model_equals_the_merged_model(ipfs, tmp_path, monkeypatch, kind, config, data, dtype):
+def test_the_merged_model_equals_the_trained_one(ipfs, tmp_path, kind, config, data, dtype):
     base = save_base(kind, tmp_path / "base", dtype, **config)
-    program, parameters = create_job(ipfs, base, data)
+    module, program, parameters = create_job(ipfs, base, data)
     recipe = saving.read_recipe(program)
     assert recipe.trained_tokens or kind != "llama"
     saving.save_model(program, parameters, tmp_path, is_own=True)
 
-    monkeypatch.chdir(tmp_path)
-    adapted = load_as_the_card_says(recipe, base).float()
-    merged = type(adapted.get_base_model()).from_pretrained(tmp_path)
-    assert merged.dtype is dtype
-    stored = safetensors.torch.load_file(tmp_path / "model.safetensors")
-    assert max(stored.values(), key=torch.numel).dtype is dtype
-    tokens = torch.tensor([[2, 7, 5, 256, 3]])
-    inputs = {"input_ids": tokens}
-    expected = merged.float()(**inputs).logits
-    tolerance = 1e-5 if dtype is torch.float32 else 1e-2
-    assert (adapted(**inputs).logits - expected).abs().max() <= tolerance * expected.abs().max()
+    with torch.no_grad():
+        for name, trained in program.unflatten(parameters).items():
+            module.get_parameter(name).copy_(torch.from_numpy(trained))
+    merged = getattr(transformers, recipe.task.traits.auto_class).from_pretrained(tmp_path)
+    assert merged.dtype is torch.float32
+    inputs = {"input_ids": torch.tensor([[2, 7, 5, 256, 3]])}
+    expected = module(**inputs).logits
+    assert (merged(**inputs).logits - expected).abs().max() <= 1e-5 * expected.abs().max()
 
 
-def test_weights_are_rounded_once_and_stay_tied(ipfs, tmp_path):
+def test_weights_of_16_bits_are_widened_and_stay_tied(ipfs, tmp_path):
     base = save_model("llama", tmp_path / "base", hidden_size=64)
-    program, parameters = create_job(ipfs, base, ANSWERS)
+    _, program, parameters = create_job(ipfs, base, ANSWERS)
     saving.save_model(program, parameters, tmp_path, is_own=True)
 
     original, merged = (safetensors.torch.load_file(each / "model.safetensors") for each in (base, tmp_path))
-    assert {name: each.dtype for name, each in merged.items()} == dict.fromkeys(original, torch.bfloat16)
+    assert {name: each.dtype for name, each in merged.items()} == dict.fromkeys(original, torch.float32)
     layer = "model.layers.0.self_attn.q_proj"
     trained = program.unflatten(parameters)
     down, up = (torch.from_numpy(trained[f"base_model.model.{layer}.lora_{side}.default.weight"]) for side in "AB")
-    assert merged[f"{layer}.weight"].equal((original[f"{layer}.weight"].float() + 2 * (up @ down)).bfloat16())
+    assert merged[f"{layer}.weight"].equal((original[f"{layer}.weight"].float() + 2 * (up @ down)))
     model = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
     assert model.lm_head.weight is model.model.embed_tokens.weight
 
 
 def test_changes_that_16_bits_cannot_hold_survive_the_export_of_a_job_without_adapters(ipfs, tmp_path):
-    program, _ = create_job(ipfs, save_model("llama", tmp_path / "base"), ANSWERS, lora=0)
+    _, program, _ = create_job(ipfs, save_model("llama", tmp_path / "base"), ANSWERS, lora=0)
     parameters = program.read_parameters() * np.float32(1.001)
     checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
     export_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
 
-    assert transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out").dtype is torch.bfloat16
-    assert 'subfolder="float32"' in (tmp_path / "out" / "README.md").read_text()
-    exact = transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out", subfolder="float32").state_dict()
+    exact = transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out").state_dict()
     for name, trained in program.unflatten(parameters).items():
         assert exact[name].numpy().tobytes() == trained.tobytes(), name
 
@@ -121,15 +106,13 @@ def test_changes_that_16_bits_cannot_hold_survive_the_export_of_a_job_without_ad
 def test_weights_of_8_bits_are_widened_and_the_card_says_so(ipfs, tmp_path, monkeypatch):
     monkeypatch.setattr(memory_plan.MemoryPlanner, "fastest", lambda self, *_: self.smallest(lossless=False))
     base = save_model("llama", tmp_path / "base", tie_word_embeddings=False)
-    program, parameters = create_job(ipfs, base, ANSWERS)
+    _, program, parameters = create_job(ipfs, base, ANSWERS)
     checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
     export_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
 
     [stored] = (each for name, each in program.read_frozen().items() if "embed_tokens" in name)
     assert stored.encoding is Encoding.INT8
     exported = safetensors.torch.load_file(tmp_path / "out" / "model.safetensors")
-    assert exported["model.embed_tokens.weight"].equal(torch.from_numpy(widen(stored)).bfloat16())
+    assert exported["model.embed_tokens.weight"].equal(torch.from_numpy(widen(stored)))
     card = (tmp_path / "out" / "README.md").read_text()
-    assert "only in 8 bits" in card and "PeftModel" in card
-    assert "before the weights were rounded to bfloat16" in card
-    assert "Replace `BASE MODEL`" in card
+    assert "only in 8 bits" in card
