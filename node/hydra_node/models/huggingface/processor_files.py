@@ -1,7 +1,7 @@
 """The files of a model besides its weights: `collect` them for a job's program, and `write` them into an export.
 
 The machine that planned a job has already run its tokenizer and chat template, and gets them back unchanged. Any other
-gets only what cannot name code or a path, and a template that only joins texts.
+gets only what cannot name code or a path, and must trust the sponsor before it can use a chat template.
 """
 
 import json
@@ -15,7 +15,6 @@ import tokenizers
 
 from hydra_node.compute.pretrained import library_errors
 from hydra_node.datasets.columns import abbreviate
-from hydra_node.models.huggingface import chat_format
 from hydra_node.models.recipe import ORIGINAL_TEMPLATE_FILE, SETTINGS, TEMPLATE_FILE, VOCABULARIES
 from hydra_node.system import filesystem
 
@@ -30,6 +29,11 @@ _NEVER_KEPT = re.compile(
     r".*_files?|.*_spm|.*name_or_path|vocab|merges|init_inputs|auto_map|trust_remote_code|processor_class"
     r"|penalty_alpha|dola_layers|num_beam_groups|force_words_ids|constraints"
 )
+_UNTRUSTED_TEMPLATE = (
+    "another machine has planned this model, and its chat template is a program; "
+    f"if you trust the sponsor, copy {ORIGINAL_TEMPLATE_FILE} over {TEMPLATE_FILE}"
+)
+
 _log = logging.getLogger(__name__)
 
 
@@ -64,7 +68,7 @@ def _parts(processor: Any) -> list[Any]:
 def write(files: Mapping[str, bytes], folder: Path, *, is_own: bool) -> None:
     """Write a program's `files`, except for config.json, into `folder`, and warn of what is left out.
 
-    Unless the job `is_own`, this runs a stranger's template, and must be called in a sandbox.
+    Unless the job `is_own`, this parses a stranger's tokenizer, and must be called in a sandbox.
     """
     if "tokenizer.json" in files and not is_own:
         tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])  # it fails if a path stands for the vocabulary
@@ -74,7 +78,7 @@ def write(files: Mapping[str, bytes], folder: Path, *, is_own: bool) -> None:
         elif name in SETTINGS:
             settings = json.loads(data)
             if not is_own:
-                _save_flattened_template(settings.pop("chat_template", None), settings, folder)
+                _set_template_aside(settings.pop("chat_template", None), folder)
                 settings = _harmless(name, settings)
             elif isinstance(settings.get("chat_template"), str):  # several named templates stay among the settings
                 (folder / TEMPLATE_FILE).write_bytes(settings.pop("chat_template").encode())
@@ -103,12 +107,14 @@ def _has_text(value: object) -> bool:
     return isinstance(value, str)
 
 
-def _save_flattened_template(template: Any, settings: dict[str, Any], folder: Path) -> None:
+def _set_template_aside(template: Any, folder: Path) -> None:
+    """Save a stranger's chat template where no library reads it. It is a program, which may never end."""
     if isinstance(template, list):  # several named ones
         template = next((each["template"] for each in template if each["name"] == "default"), None)
     if not template:
         return
-    tokens = {name: value for name, value in settings.items() if name.endswith("_token") and isinstance(value, str)}
-    (folder / TEMPLATE_FILE).write_text(chat_format.flatten(template, tokens), encoding="utf-8", newline="\n")
+    # Without any template, a later job or evaluation would silently format conversations in another way.
+    refusal = "{{ raise_exception(" + repr(_UNTRUSTED_TEMPLATE) + ") }}"
+    (folder / TEMPLATE_FILE).write_text(refusal, encoding="utf-8", newline="\n")
     (folder / ORIGINAL_TEMPLATE_FILE).write_text(template, encoding="utf-8", newline="\n")
-    _log.warning("the exported chat template formats only plain conversations; see %s", ORIGINAL_TEMPLATE_FILE)
+    _log.warning(_UNTRUSTED_TEMPLATE)

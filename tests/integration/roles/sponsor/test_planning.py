@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 import transformers
+from jinja2 import TemplateError
 from sklearn.datasets import load_iris
 
 from harness.planning import plan_request, store_program
@@ -349,15 +350,13 @@ def test_an_export_hands_on_no_code_path_or_pickle(ipfs, draft, tmp_path):
     files = [path for path in out.rglob("*") if path.is_file()]
     assert [path.name for path in files if b"evil" in path.read_bytes()] == ["chat_template.original.txt"]
     tokenizer = transformers.AutoTokenizer.from_pretrained(out)
-    assert tokenizer.apply_chat_template([{"role": "user", "content": "evil"}], tokenize=False) == "<user>evil</s>"
+    with pytest.raises(TemplateError, match="if you trust the sponsor"):
+        tokenizer.apply_chat_template([{"role": "user", "content": "evil"}], tokenize=False)
 
 
-@pytest.mark.parametrize(
-    ("name", "bomb"), [("config.json", CONFIG_BOMB), ("tokenizer_config.json", {"chat_template": ENDLESS})]
-)
-def test_an_export_that_would_never_end_is_an_error(ipfs, draft, tmp_path, monkeypatch, name, bomb):
+def test_an_export_that_would_never_end_is_an_error(ipfs, draft, tmp_path, monkeypatch):
     monkeypatch.setattr(saving, "REBUILDING_SECONDS", 20)
-    program = with_settings(open_program(ipfs, draft("llama", ANSWERS)), name, **bomb)
+    program = with_settings(open_program(ipfs, draft("llama", ANSWERS)), "config.json", **CONFIG_BOMB)
     with pytest.raises(HydraError, match="took more than 20 s"):
         saving.save_model(program, program.read_parameters(), tmp_path)
 

@@ -6,7 +6,6 @@ import string
 
 import pytest
 import transformers
-from jinja2 import TemplateError
 from transformers import AutoTokenizer
 
 from hydra_node.errors import HydraError
@@ -50,10 +49,10 @@ def test_a_sponsor_gets_its_own_template_back(workshop, caplog, template):
 
 def test_a_strangers_template_does_not_return_through_a_job_of_ones_own(workshop):
     foreign = workshop.finish(workshop.draft(chat_model(workshop), CHATS, steps=2), is_own=False)
-    out = workshop.finish(workshop.draft(foreign, CHATS, steps=2))
-    assert not [file for file in out.glob("*.*") if b"a program" in file.read_bytes()]
-    with pytest.raises(TemplateError, match="only plain conversations"):
-        AutoTokenizer.from_pretrained(out).apply_chat_template(IN_PARTS)
+    with pytest.raises(HydraError, match="if you trust the sponsor"):
+        workshop.draft(foreign, CHATS, steps=2)
+    (foreign / "chat_template.original.txt").replace(foreign / "chat_template.jinja")
+    assert AutoTokenizer.from_pretrained(foreign).chat_template == TEMPLATE
 
 
 def test_the_settings_of_a_former_task_do_not_forbid_the_trained_text(workshop):

@@ -87,7 +87,7 @@ def test_weights_of_16_bits_are_widened_and_stay_tied(ipfs, tmp_path):
     layer = "model.layers.0.self_attn.q_proj"
     trained = program.unflatten(parameters)
     down, up = (torch.from_numpy(trained[f"base_model.model.{layer}.lora_{side}.default.weight"]) for side in "AB")
-    assert merged[f"{layer}.weight"].equal((original[f"{layer}.weight"].float() + 2 * (up @ down)))
+    assert merged[f"{layer}.weight"].equal(original[f"{layer}.weight"].float() + 2 * (up @ down))
     model = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
     assert model.lm_head.weight is model.model.embed_tokens.weight
 
