@@ -1,4 +1,4 @@
-"""A model sees what its image processor would give it, although small photos are stored at their own size."""
+"""A model sees what its image processor would give it."""
 
 from types import SimpleNamespace
 
@@ -8,11 +8,9 @@ import torch
 import transformers
 from PIL import Image
 
-from harness.offline import offline_ipfs
 from hydra_node.compute.exact.tracing import trace_forward
-from hydra_node.datasets import images, sharded
+from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column
-from hydra_node.models.draft import store_samples
 from hydra_node.models.huggingface.tasks.vision import ImageClassification
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from tests.support.exact.comparison import run_everywhere
@@ -53,28 +51,14 @@ def test_a_batch_of_mixed_sizes_matches_the_processor_in_torch_and_in_exact_arit
     task.prepare()
     photos = noise(SMALL + OTHERS)
     samples = encode(task, photos)
-    batch = {name: torch.tensor(np.stack([each[name] for each in samples])).float() for name in ("input", "grids")}
+    batch = {name: torch.tensor(np.stack([each[name] for each in samples])).float() for name in ("input",)}
     graph, constants = trace_forward(torch.nn.Identity(), lambda _, each: {"pixels": task.pixel_values(each)}, batch)
     exact = run_everywhere(graph, {f"batch/{name}": each.numpy() for name, each in batch.items()}, constants)
 
     expected = np.stack(task.processor(list(map(Image.fromarray, photos)))["pixel_values"])
     for found in (task.pixel_values(batch).numpy(), exact["pixels"]):
         levels = np.abs(found - expected) * 255 * np.reshape(task.processor.image_std, (3, 1, 1))
-        assert levels.max() < 1.5 and levels.mean() < 0.4
-        assert levels[-1].max() < 0.13, "a reduced photo is only rounded, to the 12 bits of two exact products"
-    for photo, sample in zip(photos[: len(SMALL)], samples, strict=False):
-        assert (np.count_nonzero(sample["input"]) <= photo.size) == (kind != "has another filter")
-
-
-def test_small_photos_take_no_more_than_their_own_pixels_even_beside_a_large_one(tmp_path):
-    task = task_for(tmp_path, "Bit", {"size": {"shortest_edge": 256}})
-    feeds = task.prepare()
-    photos = noise([(128, 128)] * 20 + [(600, 800)])
-    samples = encode(task, photos)
-    np.testing.assert_array_equal(samples[0]["input"][:, :116, :116], photos[0][6:122, 6:122].transpose(2, 0, 1))
-    with offline_ipfs(tmp_path / "store") as ipfs:
-        cid, _ = store_samples(ipfs, feeds, iter(samples), "none")
-        assert sharded.open_dataset(ipfs, cid).nbytes < 3 * (20 * 128**2 + 224**2)
+        assert levels.max() < 0.01
 
 
 def test_a_processor_whose_output_varies_in_shape_is_refused(tmp_path):
