@@ -3,7 +3,6 @@
 import math
 from collections import Counter
 from collections.abc import Sequence
-from enum import StrEnum
 from functools import cached_property
 from typing import Any, Literal, NotRequired, TypedDict
 
@@ -32,14 +31,6 @@ audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 
 """
 
 
-class DateOrder(StrEnum):
-    """How a column's source means a date such as 03/04/2024. Where the order was always `EVIDENT`, that is refused."""
-
-    EVIDENT = "evident"
-    DAY_FIRST = "day first"
-    MONTH_FIRST = "month first"
-
-
 class ChatMessage(TypedDict):
     """One turn of a conversation, as transformers' chat templates read it."""
 
@@ -65,7 +56,6 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
         scale: The divisor that built-in models apply to numbers and arrays after subtracting `mean`.
         missing: Whether the column has missing values.
-        date: Set if the column's numbers are dates, in seconds since 1970. See `dates`.
     """
 
     name: str
@@ -77,7 +67,6 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     mean: float = 0.0
     scale: float = 1.0
     missing: bool = False
-    date: DateOrder | None = None
 
     @cached_property
     def indices(self) -> dict[str, int]:
@@ -92,8 +81,6 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""
-        if self.date:
-            return "date" if self.date is DateOrder.EVIDENT else f"date ({self.date})"
         if self.kind == "category":
             return f"{self.kind} ({len(self.names):,}: {abbreviate(self.names)})"
         return f"array {list(self.shape)} of {self.dtype}" if self.kind == "array" else self.kind
@@ -125,7 +112,6 @@ def check_columns(columns: Sequence[Column]) -> None:
             "image shape": column.kind != "image" or (len(shape) != 1 and shape[2:] in ((), (3,))),
             "dtype": column.kind != "array" or column.dtype in ("uint8", "int32", "float32"),
             "mean or scale": math.isfinite(column.mean) and 0 < column.scale < math.inf,
-            "date": not column.date or column.kind == "number",
             "names": len(set(column.names)) == len(column.names),
         }
         for field, valid in requirements.items():

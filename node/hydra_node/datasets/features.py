@@ -2,7 +2,7 @@
 
 Categories are one-hot encoded (all zeros if missing). A number column with missing values becomes the value, or the
 column's mean, followed by a missing-value indicator. Images are resized, and are channels-first in [0, 1].
-Several columns are flattened and concatenated. A date becomes several features: see `dates`.
+Several columns are flattened and concatenated.
 """
 
 import math
@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import dates, images
+from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
 
@@ -45,7 +45,7 @@ def one_hot_ranges(columns: Sequence[Column]) -> list[range]:
 
 def lacks_gaps(column: Column) -> bool:
     """Return whether a network has no feature for a gap in this column, because training had none."""
-    return column.kind == "number" and column.role == "input" and not (column.missing or column.date)
+    return column.kind == "number" and column.role == "input" and not column.missing
 
 
 def to_features(columns: Sequence[Column], rows: Sequence[Row]) -> NDArray[np.float32]:
@@ -70,8 +70,6 @@ def to_features(columns: Sequence[Column], rows: Sequence[Row]) -> NDArray[np.fl
 
 
 def _shape(column: Column) -> tuple[int, ...]:
-    if column.date:
-        return (dates.FEATURES,)
     if column.kind == "image":
         return column.shape[2:] + column.shape[:2]
     if column.kind == "number":
@@ -84,7 +82,7 @@ def _shape(column: Column) -> tuple[int, ...]:
 def _encode(column: Column, values: list[Any]) -> NDArray[Any]:
     if column.kind == "category":
         return np.equal.outer(np.array(values, np.float64), np.arange(len(column.names)))
-    if column.kind == "number" and (column.missing or column.date):
+    if column.kind == "number" and column.missing:
         return _encode_with_gaps(column, np.array(values, np.float64))
     if any(value is None for value in values):
         raise InvalidDataError(f"column {column.name!r}: the value is missing")
@@ -96,7 +94,5 @@ def _encode(column: Column, values: list[Any]) -> NDArray[Any]:
 
 
 def _encode_with_gaps(column: Column, numbers: NDArray[np.float64]) -> NDArray[np.float64]:
-    if column.date:
-        return dates.to_features(column, numbers)
     filled = np.nan_to_num(numbers, nan=column.mean)
     return np.stack([(filled - column.mean) / column.scale, np.isnan(numbers)], axis=1)

@@ -20,7 +20,7 @@ def row_key(columns: Sequence[Column], row: Row) -> bytes:
 
 
 def _canonical(column: Column, value: Any) -> object:
-    if value is None or column.date:
+    if value is None:
         return value
     match column.kind:
         case "audio":

@@ -9,7 +9,6 @@ from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
-from hydra_node.datasets import dates
 from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import MAX_UNBINNED, MISSING_GROUP, Column
 from hydra_node.datasets.errors import InvalidDataError
@@ -43,18 +42,16 @@ def by_name(column: str, cells: Sequence[str]) -> list[Group]:
 
 
 def by_column(column: Column, cells: Sequence[Any]) -> list[Group]:
-    """Return the group of each date, number or text. Raises InvalidDataError for too many different texts."""
+    """Return the group of each number or text. Raises InvalidDataError for too many different texts."""
     if speaker_columns([column.name]):  # however many there are, and even if they are numbered
         return by_name(column.name, list(map(values.to_name, cells)))
-    if column.date:
-        return _by_number(column, [None if seconds is None else seconds // dates.DAY for seconds in cells])
     if column.kind == "number":
         return _by_number(column, cells)
     names = list(map(values.to_name, cells))
     if len(set(names)) > MAX_GROUPS:
         raise InvalidDataError(
             f"cannot group by {column.name!r}, which has {len(set(names)):,} different values",
-            expected=f"numbers, dates, or at most {MAX_GROUPS} names",
+            expected=f"numbers, or at most {MAX_GROUPS} names",
             remedy="add a coarser column to the test set",
         )
     return by_name(column.name, names)
@@ -63,7 +60,7 @@ def by_column(column: Column, cells: Sequence[Any]) -> list[Group]:
 def _by_number(column: Column, numbers: Sequence[float | None]) -> list[Group]:
     known = [each for each in numbers if each is not None]
     if len(set(known)) <= MAX_UNBINNED:
-        return by_name(column.name, ["" if each is None else _spell(column, each) for each in numbers])
+        return by_name(column.name, ["" if each is None else _spell(each) for each in numbers])
     # If most rows have the largest value, no quartile of the rows divides them.
     edges = _edges(known) or _edges(list(set(known)))
     bins = [_between(column, low, high) for low, high in pairwise([None, *edges, None])]
@@ -84,9 +81,9 @@ def _edges(numbers: Sequence[float]) -> list[float]:
 def _between(column: Column, low: float | None, high: float | None) -> Group:
     conditions = []
     if low is not None:
-        conditions.append(_condition(column.name, ">", _spell(column, low)))
+        conditions.append(_condition(column.name, ">", _spell(low)))
     if high is not None:
-        conditions.append(_condition(column.name, "<=", _spell(column, high)))
+        conditions.append(_condition(column.name, "<=", _spell(high)))
     return tuple(conditions)
 
 
@@ -94,9 +91,7 @@ def _condition(column: str, comparison: Literal["=", ">", "<="], value: str) -> 
     return Condition(subject=column[: values.MAX_NAME], comparison=comparison, value=value[: values.MAX_NAME])
 
 
-def _spell(column: Column, number: float) -> str:
-    if column.date:
-        return dates.to_datetime(number * dates.DAY).date().isoformat()
+def _spell(number: float) -> str:
     return f"{number + 0.0:.15g}"  # adding zero turns -0.0 into 0.0
 
 

@@ -8,7 +8,7 @@ from typing import Self
 
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.audio import speaker_columns
-from hydra_node.datasets.columns import Column, DateOrder, Row, abbreviate, with_role
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
 from hydra_node.datasets.features import lacks_gaps
 from hydra_node.datasets.identity import row_key
@@ -172,10 +172,8 @@ class HoldoutRows:
                 remedy="name one column in each --group-by, or add it to the test set; photos need a metadata.csv "
                 "with file_name, label and that column",
             )
-        profile = self.table.profiles[name]
-        inferred = Column(name, "number", date=DateOrder.EVIDENT) if profile.has_dates else Column(name, profile.kind)
-        known = self.columns.get(name, inferred)
-        return Column(known.name, "number" if known.kind == "number" else "text", "unused", date=known.date)
+        known = self.columns.get(name, Column(name, self.table.profiles[name].kind))
+        return Column(known.name, "number" if known.kind == "number" else "text", "unused")
 
 
 def _inputs(columns: Sequence[Column]) -> list[Column]:

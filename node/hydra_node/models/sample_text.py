@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Any
 
-from hydra_node.datasets import dates
 from hydra_node.datasets.columns import Column, Row, with_role
 
 LEGEND = "the model learns what is in [[ ]]"
@@ -50,8 +49,6 @@ def describe_row(columns: Sequence[Column], row: Row) -> str:
 def _cell(column: Column, value: Any) -> str:
     if value is None:
         return "(missing)"
-    if column.date:
-        return str(dates.to_datetime(value))
     if column.kind == "number":
         return f"{value:.10g}"
     if column.kind == "category":

@@ -130,11 +130,3 @@ def test_personal_data_in_a_further_file_is_stopped_or_left_out(ipfs):
         combined(ipfs, "first.csv", "more.csv", label="pet")
     data = combined(ipfs, "first.csv", "more.csv", label="pet", personal_data="skip")
     assert data.columns[1].names == ("red", "tan", "blue")
-
-
-def test_a_kept_column_survives_in_rows_that_a_campaign_has_too(ipfs, capsys):
-    data = combined(ipfs, "second.csv", campaign_of(ipfs, "first.csv", label="pet"), keep=("note", "color"))
-    assert [row["note"] for row in data] == ["x", "x", "x", None, None]
-    assert spelled(data, "color") == ["blue", "red", "tan", "red", "tan"]
-    assert "note" not in [column.name for column in data.used_columns()]
-    assert "its rows have no value for note" in capsys.readouterr().out

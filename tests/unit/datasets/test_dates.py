@@ -1,15 +1,12 @@
-"""Dates mean the same however they are written, and a model can use them in later years."""
+"""A column of dates is never taken for a text or for categories, and is not left out of a table silently."""
 
 from datetime import UTC, datetime
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.features import to_features
-from hydra_node.datasets.readers.values import converter
 from tests.support.ipfs.datasets import create, named_values, write_files
 
 MOMENT = datetime(2024, 3, 25, 14, 30, tzinfo=UTC)
@@ -31,23 +28,9 @@ def dated(folder, *days):
         "2024年3月25日 14:30",
     ],
 )
-def test_forms(tmp_path, written):
-    assert named_values(dated(tmp_path, written, None))["day"] == [MOMENT.timestamp(), None]
-
-
-@pytest.mark.parametrize("days", [["03/04/2024", "05/06/2024"], ["25/03/2024"] * 20 + ["03/25/2024"]])
-def test_an_unclear_order_is_refused(tmp_path, days):
-    with pytest.raises(InvalidDataError, match=r"column 'day'.*write dates as"):
-        dated(tmp_path, *days)
-
-
-def test_a_later_date_has_the_same_season_and_weekday(tmp_path):
-    column = dated(tmp_path, "25/03/2024", "01/10/2024").columns[0]
-    rows = [{"day": converter(column)(day)} for day in ("2024-04-01", "01/04/2052", "2024-10-01", None)]
-    spring, later, autumn, gap = to_features([column], rows)
-    np.testing.assert_allclose(spring[1:], later[1:], atol=0.01)
-    assert spring[0] < autumn[0] < later[0] <= 3
-    assert np.abs(spring - autumn)[1:].sum() > 3 and np.isfinite(gap).all()
+def test_a_table_with_dates_is_refused_with_a_remedy(tmp_path, written):
+    with pytest.raises(InvalidDataError, match=r"cannot read these columns: day.*--drop day"):
+        dated(tmp_path, written, None)
 
 
 def test_a_date_next_to_a_text_is_no_input(tmp_path):

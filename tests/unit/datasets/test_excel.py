@@ -37,8 +37,10 @@ def workbook(folder, old=b"<f>1+2</f>", new=b"<f>1+2</f><v>3</v>"):
 
 def test_cells_and_sheets(tmp_path):
     path = workbook(tmp_path)
-    data, report = create(path)
-    assert named_values(data) == {"day": [86_400, None], "zip": ["00501", "7"], "sum": [3, 1.5], "label": ["a", "b"]}
+    with pytest.raises(InvalidDataError, match="--drop day"):
+        create(path)
+    data, report = create(path, drop=("day",))
+    assert named_values(data) == {"zip": ["00501", "7"], "sum": [3, 1.5], "label": ["a", "b"]}
     assert "reading the sheet 'Sales', but not Sheet, Notes" in report
     assert named_values(create(path, sheet="Notes")[0]) == {"text": ["hi"]}
     with pytest.raises(InvalidDataError, match="no sheet 'Other'"):

@@ -282,13 +282,12 @@ def _histories(profiles: Profiles) -> list[str]:
 
 
 def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
-    """Return the inputs: an image, or else one or two texts, or else all numbers, dates, categories and arrays."""
+    """Return the inputs: an image, or else one or two texts, or else all numbers, categories and arrays."""
     pictures = _of_kind(profiles, "image")
     if pictures:
         return {_single(pictures, "--image"): ("image", "input")}
-    strings = [name for name in _of_kind(profiles, "text", "category") if profiles[name].counts["word"]]
-    dated = [name for name in strings if profiles[name].has_dates]
-    strings = [name for name in strings if name not in dated]
+    undated = {name: profile for name, profile in profiles.items() if not profile.has_dates}
+    strings = [name for name in _of_kind(undated, "text", "category") if profiles[name].counts["word"]]
     candidates = (_named(strings, names) for names in _PAIRS)
     pair = next((found for found in candidates if len(found) == 2), [])
     texts = pair or _named(profiles, ("text",)) or _named(strings, _TEXTS)
@@ -302,8 +301,7 @@ def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
         raise _unclear("the input", texts, f"--text with one or two of them{others}")
     if texts:
         return dict.fromkeys(texts, ("text", "input"))
-    kinds: dict[str, Kind] = {name: "number" if name in dated else each.kind for name, each in profiles.items()}
-    return {name: (kind, "input") for name, kind in kinds.items() if kind in ("number", "category", "array")}
+    return {name: (profiles[name].kind, "input") for name in _of_kind(undated, "number", "category", "array")}
 
 
 def _given(profiles: Profiles, option: str, kind: Kind, role: Role) -> Roles:

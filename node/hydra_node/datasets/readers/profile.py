@@ -2,14 +2,14 @@
 
 import math
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
-from hydra_node.datasets import audio, dates, images
-from hydra_node.datasets.columns import DateOrder, Kind
+from hydra_node.datasets import audio, images
+from hydra_node.datasets.columns import Kind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations, values
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
@@ -25,6 +25,7 @@ Form = Literal[
     "word",  # any string that is not a number or a placeholder
     "phrase",  # a word with spaces, or in a script that may have none
     "placeholder",  # such as NA
+    "date",
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
     "list", "list of several", "array", "nested", "messages", "message fields",
@@ -38,26 +39,6 @@ class Fault(NamedTuple):
 
     reason: str
     remedy: str
-
-
-@dataclass
-class DateSums:
-    """Running totals of a column's dates: their count, and the sums of their seconds and squared seconds."""
-
-    count: int = 0
-    total: int = 0
-    squares: int = 0
-
-    def add(self, seconds: int) -> None:
-        """Account for a date."""
-        self.count += 1
-        self.total += seconds
-        self.squares += seconds**2
-
-    @property
-    def deviation(self) -> float:
-        """The standard deviation, in seconds."""
-        return math.sqrt(self.count * self.squares - self.total**2) / self.count
 
 
 @dataclass
@@ -77,7 +58,6 @@ class ColumnProfile:
         longest: Length of the longest text or conversation, in UTF-8 bytes.
         most_characters: Length of the longest text or conversation, in characters.
         squares: Sum of the numbers' squared deviations from `mean`.
-        date_sums: The values that are dates, under each order of day and month.
     """
 
     max_names: int = MAX_CATEGORIES
@@ -97,7 +77,6 @@ class ColumnProfile:
     high: float = -math.inf
     mean: float = 0.0
     squares: float = 0.0
-    date_sums: dict[DateOrder, DateSums] = field(default_factory=lambda: defaultdict(DateSums))
 
     def add(self, value: Any, where: str) -> None:
         """Account for a value. Raises ValueError or TypeError if it is malformed."""
@@ -138,16 +117,8 @@ class ColumnProfile:
 
     @property
     def has_dates(self) -> bool:
-        """Whether the values are dates. A few others among them are errors, which conversion reports."""
-        return any(sums.count >= _MOSTLY * self.scalars for sums in self.date_sums.values())
-
-    @property
-    def date_order(self) -> DateOrder | None:
-        """The order of day and month that the values prove, or None if they need one and prove none."""
-        counts = Counter({order: sums.count for order, sums in self.date_sums.items()})
-        if counts[DateOrder.DAY_FIRST] != counts[DateOrder.MONTH_FIRST]:
-            return max(DateOrder.DAY_FIRST, DateOrder.MONTH_FIRST, key=counts.__getitem__)
-        return DateOrder.EVIDENT if counts[DateOrder.EVIDENT] >= counts[DateOrder.DAY_FIRST] else None
+        """Whether nearly all values are dates, which no model reads."""
+        return self.counts["date"] > _MOSTLY * self.scalars
 
     @property
     def is_prose(self) -> bool:
@@ -197,8 +168,8 @@ class ColumnProfile:
             return
         self._count("word", where)
         self.total_bytes += size
-        for order, seconds in dates.readings(name).items():
-            self.date_sums[order].add(seconds)
+        if values.is_date(name):
+            self._count("date", where)
         if " " in name or not name.isascii():
             self._count("phrase", where)
 

@@ -15,8 +15,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from hydra_node.datasets import audio, dates
-from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate, with_role
+from hydra_node.datasets import audio
+from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import (
@@ -334,7 +334,7 @@ class Table:
         self.screen(columns)
         for name, column in columns.items():
             self._check(name, column)
-        converters = {name: values.converter(self._as_written(name, column)) for name, column in columns.items()}
+        converters = {name: values.converter(column) for name, column in columns.items()}
         skipped = 0
         for _, where, record in self._records("converted"):
             row = {}
@@ -390,15 +390,6 @@ class Table:
                 self._screening.add(row, where, name, value)
         except (ValueError, TypeError, RecursionError) as error:
             raise _invalid(where, name, error) from error
-
-    def _as_written(self, name: str, column: Column) -> Column:
-        """Return a column with this source's order of day and month, which may differ from that of a reference."""
-        if not column.date:
-            return column
-        order = self.profiles[name].date_order
-        if order is None and column.date is not DateOrder.EVIDENT:
-            self.report(f"column {name!r}: reading dates {column.date}, as in the original data")
-        return replace(column, date=order or column.date)
 
     def _without_position(self, cell: Any) -> Any:
         """Return a cell whose photos, at any depth, have no GPS position. Raises ValueError."""
@@ -513,8 +504,6 @@ class Table:
 
     def _number_column(self, name: str, role: Role) -> Column:
         profile = self.profiles[name]
-        if role == "input" and profile.has_dates:
-            return self._date_column(name)
         count = profile.counts["number"]
         if not count:
             raise _invalid(self.name, name, "it has no numbers", "name another column with --label")
@@ -524,18 +513,6 @@ class Table:
             mean = profile.mean
             scale = math.sqrt(profile.squares / count) or 1.0
         return Column(name, "number", role, mean=mean, scale=scale, missing=count < self.count)
-
-    def _date_column(self, name: str) -> Column:
-        profile = self.profiles[name]
-        order = profile.date_order
-        if order is None:
-            reason = "cannot tell whether the day or the month comes first"
-            raise _invalid(self.name, name, reason, "write dates as 2024-12-31, or --drop the column")
-        sums = profile.date_sums[order]
-        scale = max(sums.deviation, float(dates.DAY))
-        return Column(
-            name, "number", mean=sums.total / sums.count, scale=scale, missing=sums.count < self.count, date=order
-        )
 
     def _categories(self, name: str, role: Role) -> tuple[str, ...]:
         profile = self.profiles[name]
@@ -569,7 +546,7 @@ class Table:
         if column.role == "unused":
             return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
         facts = [column.role, column.describe()]
-        if column.kind in ("number", "array") and not column.date:
+        if column.kind in ("number", "array"):
             facts.append(f"from {profile.low:g} to {profile.high:g}")
         gaps = self.count - profile.scalars
         if column.missing and gaps:

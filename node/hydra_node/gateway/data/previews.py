@@ -5,7 +5,6 @@ import io
 from collections.abc import Sequence
 from typing import Any
 
-import numpy as np
 from PIL import Image
 
 from hydra_node.datasets.columns import Column
@@ -36,8 +35,6 @@ def _preview(column: Column, value: Any, max_side: int) -> Preview:
 
 def _format(column: Column, value: Any) -> str:
     match column.kind:
-        case "number" if column.date:
-            return str(np.datetime64(int(value), "s")).removesuffix("T00:00:00")
         case "number":
             return repr(value).removesuffix(".0")
         case "messages":

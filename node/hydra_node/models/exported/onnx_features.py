@@ -1,7 +1,7 @@
 """`datasets.features.to_features` in ONNX operators: from one input for each column to the features of a network.
 
-Numbers and dates stay in float64 until they are standardized, as in training. In float32, all values within about two
-minutes of a timestamp would be equal.
+Numbers stay in float64 until they are standardized, as in training. In float32, all values within about two
+minutes of a Unix time would be equal.
 """
 
 from collections.abc import Mapping
@@ -11,7 +11,6 @@ from typing import NamedTuple
 import numpy as np
 from onnx import TensorProto
 
-from hydra_node.datasets import dates
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import values
 from hydra_node.models.exported.onnx_graph import ML_DOMAIN, OnnxGraph
@@ -32,7 +31,7 @@ def encode_inputs(graph: OnnxGraph, inputs: Mapping[str, Column]) -> EncodedInpu
     """Declare the graph's inputs, given the column that each stands for, and encode them."""
     parts = []
     unknown = []
-    for are_numbers, adjacent in groupby(inputs.items(), lambda each: each[1].kind == "number" and not each[1].date):
+    for are_numbers, adjacent in groupby(inputs.items(), lambda each: each[1].kind == "number"):
         if are_numbers:  # together, because a runtime is slow to load several nodes for each of thousands of columns
             parts.append(_encode_numbers(graph, dict(adjacent)))
             continue
@@ -41,8 +40,6 @@ def encode_inputs(graph: OnnxGraph, inputs: Mapping[str, Column]) -> EncodedInpu
                 index = _look_up_category(graph, name, column)
                 parts.append(graph.apply("Equal", index, np.arange(len(column.names))))
                 unknown.append(graph.apply("Equal", index, _UNKNOWN_INDEX))
-            elif column.date:
-                parts.append(_encode_date(graph, name, column))
             elif column.kind == "image":
                 parts.append(_encode_image(graph, name, column))
             else:
@@ -92,26 +89,6 @@ def _look_up_category(graph: OnnxGraph, name: str, column: Column) -> str:
         values_int64s=list(indices.values()),
         default_int64=_UNKNOWN_INDEX,
     )
-
-
-def _encode_date(graph: OnnxGraph, name: str, column: Column) -> str:
-    given = _add_cells(graph, name, TensorProto.DOUBLE)
-    is_missing = _is_nan(graph, given)
-    seconds = graph.apply("Where", is_missing, 0.0, given)
-    deviations = graph.apply("Div", graph.apply("Sub", seconds, column.mean), column.scale)
-    trend = graph.apply("Clip", deviations, -float(dates.MAX_DEVIATIONS), float(dates.MAX_DEVIATIONS))
-
-    # Only for integers is the result of Mod positive before 1970.
-    whole_seconds = graph.apply("Cast", seconds, to=TensorProto.INT64)
-    periods = np.array([dates.YEAR, dates.YEAR, dates.DAY, dates.DAY])
-    shifted = graph.apply("Add", whole_seconds, [0, dates.YEAR // 4, 0, dates.DAY // 4])
-    elapsed = graph.apply("Cast", graph.apply("Mod", shifted, periods), to=TensorProto.DOUBLE)
-    quarters = graph.apply("Div", elapsed, periods / 4)
-    waves = graph.apply("Sub", graph.apply("Abs", graph.apply("Sub", quarters, 2.0)), 1.0)
-    weekday = graph.apply("Div", graph.apply("Mod", whole_seconds, dates.WEEK), dates.DAY)
-
-    known = _join(graph, trend, waves, graph.apply("Equal", weekday, np.arange(7)))
-    return _join(graph, graph.apply("Where", is_missing, np.float32(0), known), is_missing)
 
 
 def _encode_image(graph: OnnxGraph, name: str, column: Column) -> str:

@@ -20,7 +20,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.exported.free_model import LEAF, FreeMethod, FreeModel
 from hydra_node.models.exported.onnx_features import encode_inputs
 from hydra_node.models.exported.onnx_graph import ML_DOMAIN, OnnxGraph
-from hydra_node.models.exported.usage import ONNX_FILE, input_kind
+from hydra_node.models.exported.usage import ONNX_FILE
 from hydra_node.models.exported.weights import ExportedNetwork, layer_shapes, read_network
 from hydra_node.models.options import class_names
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe, SmallModel
@@ -89,9 +89,9 @@ def _name_inputs(columns: Sequence[Column]) -> dict[str, Column]:
 
 
 def _describe_input(name: str, column: Column) -> dict[str, object]:
-    details = {"categories": column.names, "shape": column.shape, "order": column.date}
+    details = {"categories": column.names, "shape": column.shape}
     present = {key: value for key, value in details.items() if value}
-    return {"name": column.name, "input": name, "kind": input_kind(column), **present}
+    return {"name": column.name, "input": name, "kind": column.kind, **present}
 
 
 def _apply_free_model(model: FreeModel, graph: OnnxGraph, features: str) -> str:

@@ -4,7 +4,7 @@ People run this code, and a stranger may have named the columns and classes. So 
 pieces, and the code takes every name from the model's metadata.
 """
 
-from hydra_node.datasets.columns import Column, with_role
+from hydra_node.datasets.columns import with_role
 from hydra_node.models.recipe import NetworkRecipe
 
 ONNX_FILE = "model.onnx"
@@ -37,20 +37,6 @@ def read_number(cells, column):
     if like_thousands and all(like_thousands) and cells.attrs.get("sep") != ";":
         raise ValueError("a comma may separate thousands or decimals")
     return np.array([float(text.replace(".", "").replace(",", ".") if "," in text else text) for text in texts])
-""",
-    "date": r"""
-def read_date(cells, column):  # as seconds since 1970, in local time
-    texts = pd.Series(to_texts(cells), dtype=object)
-    texts = texts.str.replace(r"^(\d{4})\D ?(\d\d?)\D ?(\d\d?)[.\u65e5\uc77c]?", r"\1-\2-\3", regex=True)
-    texts = texts.str.replace(r"^(\d\d?)\. ?(\d\d?)\. ?(\d{4})", r"\3-\2-\1", regex=True)
-    texts = texts.str.replace(r"(?i)(:\d\d[\d:.,]*(\s?[ap]m)?).*", r"\1", regex=True)  # drops the time zone
-    year_last = r"^(\d\d?)[-/](\d\d?)[-/](\d{4})"
-    first, second, _ = texts.str.extract(year_last).dropna().to_numpy(int).T
-    order = "day first" if any(first > 12) else "month first" if any(second > 12) else column["order"]
-    if order == "evident" and any(first != second):
-        raise ValueError("the order of day and month is unclear; write dates as 2024-12-31")
-    texts = texts.str.replace(year_last, r"\3-\2-\1" if order == "day first" else r"\3-\1-\2", regex=True)
-    return np.floor([np.nan if text in GAPS else pd.Timestamp(text).timestamp() for text in texts])
 """,
     "array": """
 def read_array(cells, column):
@@ -126,15 +112,10 @@ _RETURN_NUMBERS = """\
 _EXAMPLE_LISTS = {"image": '["photo.jpg"]', "array": 'np.load("arrays.npy")'}
 
 
-def input_kind(column: Column) -> str:
-    """Return "number", "category", "date", "array" or "image", which determines the type of a column's input."""
-    return "date" if column.date else column.kind
-
-
 def usage_code(recipe: NetworkRecipe) -> str:
     """Return Python code that defines `predict`, to be run in the exported folder."""
     inputs = with_role(recipe.columns, "input")
-    kinds = [kind for kind in _READERS if kind in map(input_kind, inputs)]
+    kinds = [kind for kind in _READERS if any(column.kind == kind for column in inputs)]
     is_list = len(inputs) == 1 and inputs[0].kind in _EXAMPLE_LISTS
     has_photos = "image" in kinds
     opening = _OPENING.format(

@@ -19,9 +19,9 @@ from unicodedata import ucd_3_2_0
 import numpy as np
 from msgspec import Meta, ValidationError
 
-from hydra_node.datasets import dates, items, unicode
+from hydra_node.datasets import items, unicode
 from hydra_node.datasets.cells import is_open
-from hydra_node.datasets.columns import Column, DateOrder, abbreviate, with_role
+from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.readers import values
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.view import RowView
@@ -74,7 +74,6 @@ class _Subject(Enum):
     CLASS = "class"
     CATEGORY = "category"
     NUMBER = "number"
-    DATE = "date"
     BRIGHTNESS = "brightness"
     GRAYSCALE = "grayscale"
     WORDS = "words"
@@ -83,7 +82,7 @@ class _Subject(Enum):
 
 _PHOTO_MEASURES = (_Subject.BRIGHTNESS, _Subject.GRAYSCALE)
 _TEXT_MEASURES = (_Subject.WORDS, _Subject.MENTIONS)
-_NUMERIC = (_Subject.NUMBER, _Subject.DATE, _Subject.BRIGHTNESS, _Subject.WORDS)
+_NUMERIC = (_Subject.NUMBER, _Subject.BRIGHTNESS, _Subject.WORDS)
 
 
 def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...]:
@@ -135,7 +134,7 @@ def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
         if subject is None:
             raise HydraError(invalid, expected=f"one about {abbreviate(list(subjects), 30)}")
         if subject in _NUMERIC:
-            _bound(subject, condition.value)
+            _number(condition.value)
         elif condition.comparison not in ("=", "!="):
             raise HydraError(invalid, expected="= or !=, since it is not about a number")
         elif subject is _Subject.CATEGORY:
@@ -234,7 +233,7 @@ def _subjects(view: RowView) -> dict[str, _Subject]:
     if view.class_column:
         subjects |= {"class": _Subject.CLASS, view.class_column.name: _Subject.CLASS}
     cells = [column for column in view.columns if column.kind == "number" or is_open(column)]
-    return subjects | {column.name: _Subject.DATE if column.date else _Subject(column.kind) for column in cells}
+    return subjects | {column.name: _Subject(column.kind) for column in cells}
 
 
 def _measure(view: RowView, item: items.Item) -> dict[str, Any]:
@@ -258,14 +257,8 @@ def _holds(condition: Condition, subject: _Subject, fact: Any) -> bool:
     if subject is _Subject.MENTIONS:
         is_mentioned = _searchable_phrase(condition.value) in fact
         return is_mentioned if condition.comparison == "=" else not is_mentioned
-    if subject is _Subject.DATE:
-        fact //= dates.DAY
-    value = _bound(subject, condition.value) if subject in _NUMERIC else condition.value
+    value = _number(condition.value) if subject in _NUMERIC else condition.value
     return _COMPARISONS[condition.comparison](fact, value)
-
-
-def _bound(subject: _Subject, text: str) -> float:
-    return _day(text) if subject is _Subject.DATE else _number(text)
 
 
 @lru_cache(MAX_WANTS * MAX_CONDITIONS)
@@ -275,15 +268,6 @@ def _number(text: str) -> float:
     if number is None or "," in text or abs(number) > float(np.finfo(np.float32).max):
         raise HydraError(f"a condition compares a number with {text!r}", expected="a number such as 65 or 0.5")
     return number
-
-
-def _day(text: str) -> int:
-    """Return the days since 1970."""
-    seconds = dates.readings(text).get(DateOrder.EVIDENT)
-    # Python releases disagree on which other characters are digits.
-    if seconds is None or seconds % dates.DAY or not text.isascii():
-        raise HydraError(f"a condition compares a date with {text!r}", expected="a day such as 2024-12-31")
-    return seconds // dates.DAY
 
 
 def _searchable(text: str) -> str:

@@ -21,9 +21,9 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.inputs import open_program, open_samples
-from hydra_node.datasets import dates, images, items, sharded
+from hydra_node.datasets import images, items, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save
-from hydra_node.datasets.columns import Column, DateOrder
+from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
@@ -423,13 +423,12 @@ def test_a_default_job_learns_a_small_table(ipfs, draft, tmp_path):
     assert is_right.mean() > 0.93
 
 
-def test_a_model_learns_weekends_from_dates_although_a_declared_class_stayed_empty(ipfs, draft, tmp_path):
-    day = Column("day", "number", date=DateOrder.DAY_FIRST, mean=dates.YEAR / 2, scale=dates.YEAR)
+def test_a_model_learns_weekends_although_a_declared_class_stayed_empty(ipfs, draft, tmp_path):
+    day = Column("day", "number", mean=3, scale=2)
     label = Column("label", "category", "label", names=("open", "closed", "strike"))
-    moments = range(0, dates.YEAR, dates.DAY)
-    rows = [{"day": float(each), "label": int(dates.to_datetime(each).weekday() >= 5)} for each in moments]
+    rows = [{"day": float(day % 7), "label": int(day % 7 >= 5)} for day in range(365)]
     export_folder(ipfs, train(ipfs, draft("mlp", ([day, label], rows), lr=0.05))[0], tmp_path / "out")
-    assert predictions(tmp_path / "out", [{"day": "2025-03-07"}, {"day": "08/03/2025"}]) == ["open", "closed"]
+    assert predictions(tmp_path / "out", [{"day": 3}, {"day": 6}]) == ["open", "closed"]
 
 
 def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):

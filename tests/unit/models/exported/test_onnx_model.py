@@ -7,7 +7,6 @@ import msgspec
 import numpy as np
 import onnx
 import onnxruntime
-import pandas as pd
 import pytest
 import torch
 from msgspec.structs import replace
@@ -15,8 +14,7 @@ from PIL import Image
 from safetensors.torch import save_file
 
 from hydra_node.compute.exact.seeding import seeded
-from hydra_node.datasets import dates
-from hydra_node.datasets.columns import Column, DateOrder
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
@@ -30,11 +28,7 @@ from tests.support.model_cards import card_predict
 
 LABEL = Column("y", "category", "label", ("label", "é", "7"))
 NUMBER = Column("x", "number")
-date = partial(Column, "x", "number", mean=1.7e9, scale=dates.YEAR)
 category = partial(Column, "x", "category")
-DATES = ["2024-03-04", "4.3.2024", "4. 3. 2024 7:05", "5 Mar 2024", "March 6, 2024 1:30 pm", "2024年3月9日", "NaT"]
-DATES += ["2024-03-04T23:59:59.9+09:00", "1931/5/6 12:00", "9999-12-31", "03/04/2024", "3-4-2024 18:00", ""]
-DATES += ["2024/03/04 1:02:03 PM EST", "2024/03/04 1:02:03 AM GMT+3"]
 
 
 def save(folder, recipe, tensors):
@@ -78,9 +72,6 @@ def assert_predicts(folder, rows, expected):
         (category(names=("007", "7", "NA", "é")), ["007", 7, 7.0, "NA", " e\u0301 ", None, "", "?"]),
         (category(names=("FALSE", "TRUE")), [True, False, "TRUE", "false", None]),
         (category(), [None, ""]),
-        (date(date=DateOrder.DAY_FIRST), DATES),
-        (date(date=DateOrder.MONTH_FIRST), DATES),
-        (date(date=DateOrder.EVIDENT), [pd.Timestamp("2024-03-04 05:00", tz="UTC"), "25/03/2024", None]),
         (Column("x", "array", shape=(2, 1), dtype="uint8", scale=4), [[[1], [2]], [[9], [0]]]),
     ],
 )
@@ -90,9 +81,7 @@ def test_cells_are_read_as_in_training(tmp_path, column, cells):
     assert_predicts(tmp_path, rows, export(tmp_path, columns, rows))
 
 
-@pytest.mark.parametrize(
-    ("column", "cell"), [(NUMBER, "1,200"), (NUMBER, "many"), (date(date=DateOrder.EVIDENT), "03/04/2024")]
-)
+@pytest.mark.parametrize(("column", "cell"), [(NUMBER, "1,200"), (NUMBER, "many")])
 def test_an_unclear_cell_is_refused(tmp_path, column, cell):
     export(tmp_path, [replace(column, missing=True)], [{"x": None}])
     with pytest.raises(ValueError, match="column 'x'"):

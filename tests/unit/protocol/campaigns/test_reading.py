@@ -143,14 +143,6 @@ def test_classes_are_declared_without_examples(tmp_path, capsys):
     assert "did you mean 'cat'? 'Cats' is a separate class" in capsys.readouterr().out
 
 
-def test_dates_keep_their_seconds_and_each_file_its_order_of_day_and_month(tmp_path):
-    reference = {"a.csv": "day,label\n25/03/2024,cat\n01/04/2024,dog\n"}
-    for written, meant in [("03/04/2025 23:59:59", "2025-04-03 23:59:59"), ("03/24/2025", "2025-03-24 00:00:00")]:
-        data = collected(tmp_path, reference, {"b.csv": f"day,label\n{written},cat\n,dog\n"})
-        exporting.export_parquet(data, tmp_path / "out.parquet")
-        assert list(map(str, pq.read_table(tmp_path / "out.parquet")["day"].to_pylist())) == [meant, "None"]
-
-
 @pytest.mark.parametrize("blank", ["", " ", "\u3000"])
 def test_a_blank_text_is_left_out_before_validators_could_refuse_it(tmp_path, capsys, blank):
     files = {"a.csv": f"text,label\nhello,cat\n{blank},cat\nbye,dog\n"}

@@ -15,7 +15,6 @@ from tests.support.ipfs.datasets import picture, write_files
 TABLE = {"a.csv": 'age,sex,home,label\n70,F,Peru,>50K\n65,F,"Korea, South",<=50K\n0.1,M,Peru,<=50K\n,,,>50K\n'}
 TEXTS = {"a.csv": "text\nRain in CÔTE D'IVOIRE!\nThe train is late again\nRain\n"}
 UNSPACED = {"a.csv": "text\n送货很快。\n好\nฝนตกหนัก\n"}
-DATES = {"a.csv": "day,label\n2024-03-01 23:59:59,a\n2024-03-02,b\n,b\n"}
 PHOTOS = {name: picture(name[2:-4], (32, 32)) for name in ("a/black.png", "a/navy.png", "b/white.png")}
 
 
@@ -43,7 +42,6 @@ def read(folder, files):
         (UNSPACED, "words=4", [0], 0),
         (UNSPACED, "mentions=很快", [0], 0),
         (UNSPACED, "mentions=ฝน", [2], 0),
-        (DATES, "day<=2024-03-01", [0], 50),
         (PHOTOS, "brightness<60", [0, 1], 0),
         (PHOTOS, "grayscale=yes,class=a", [0], 0),
         (PHOTOS, "class=b", [2], 50),

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path, PureWindowsPath
 from typing import Any
 
-from hydra_node.datasets import audio, dates, images
+from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, values
@@ -193,4 +193,4 @@ def _ends_with(cell: Any, suffixes: tuple[str, ...]) -> bool:
 def _times_in(record: Record, columns: Sequence[str]) -> dict[str, str]:
     """Return the cells that delimit a row's part of a recording. Dates say when a form was filled in instead."""
     times = {name: values.to_name(record.get(name)) for name in columns}
-    return times if any(times.values()) and not any(map(dates.readings, times.values())) else {}
+    return times if any(times.values()) and not any(map(values.is_date, times.values())) else {}

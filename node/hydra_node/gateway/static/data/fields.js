@@ -105,34 +105,10 @@ function parseNumber(typed, column) {
   return value;
 }
 
-function numberField({ name, date }, saved) {
-  if (date) return dateField(name, saved);
+function numberField({ name }, saved) {
   // The type "number" drops the keys that it does not expect, so 47,3 would become 473.
   const input = h("input", { type: "text", dir: "ltr", autocomplete: "off", value: String(saved ?? "") });
   return inputField(name, input, (text) => parseNumber(text, titleOf(name)));
-}
-
-/** @returns {Field} Seconds since 1970. Most tables have no time of day, so that may be left out. */
-function dateField(name, saved) {
-  const moment = saved === null ? "" : new Date(1000 * saved).toISOString();
-  const part = (title, type, value) => {
-    const input = h("input", { type, value });
-    return inputField(title, input, () => input.valueAsNumber / 1000);
-  };
-  const day = part(name, "date", moment.slice(0, 10));
-  const time = part(t("Time, if any"), "time", moment.slice(11, 16));
-  return {
-    element: h("div", { class: "row" }, day.element, time.element),
-    read() {
-      if (day.read() !== null) return day.read() + (time.read() ?? 0);
-      if (time.read() !== null) throw new Error(t("“{column}” is not valid.", { column: titleOf(name) }));
-      return null;
-    },
-    clear() {
-      day.clear();
-      time.clear();
-    },
-  };
 }
 
 /** Return a category as `names` spell it if only the case differs, since it would otherwise be a new one. */

@@ -82,11 +82,11 @@ export function previewItem(columns, { cells, prompt = null }) {
 }
 
 /** @returns {Preview} */
-export function previewCell({ name, kind, date }, value) {
+export function previewCell({ name, kind }, value) {
   if (kind === "audio") return { name, clip: value };
   if (kind === "image") return { name, image: value.thumbnail };
   if (kind === "messages") return { name, text: value.map((each) => each.content).join("\n") };
-  return { name, text: date ? new Date(1000 * value).toISOString().slice(0, 16).replace("T00:00", "") : String(value) };
+  return { name, text: String(value) };
 }
 
 /** @returns {Preview[]} The cells of an example or a prompt, whose clips the gateway sends in base64. */
