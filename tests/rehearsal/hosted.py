@@ -193,7 +193,7 @@ class HostedRehearsal(Rehearsal):
 
     async def after_job(self, job: int) -> None:
         model = self.friends.home(SPONSOR) / "my-model"
-        assert (model / "model.onnx").exists()
+        assert (model / "small_model.json").exists()
         assert "A host admitted the trainers" in (model / "README.md").read_text(encoding="utf-8")
         model.rename(model.with_name(f"model-{job}"))
 

@@ -34,7 +34,8 @@ from hydra_node.evaluation.predictions import KnownRecipe, label_of, metric_of, 
 from hydra_node.evaluation.results import Baseline
 from hydra_node.models import builtin
 from hydra_node.models.draft import Draft, FrozenEmbeddings
-from hydra_node.models.exported.free_model import LEAF, FreeMethod, FreeModel, ngram_vectorizer
+from hydra_node.models.exported.free_model import FreeMethod, FreeModel, ngram_vectorizer
+from hydra_node.models.exported.small_model import LEAF
 from hydra_node.models.recipe import NetworkRecipe, Task
 from hydra_node.models.tables import trees
 
@@ -292,7 +293,7 @@ def _fit_boosting(
     label: Column, fallback: Callable[[Any, Labels], FreeModel], features: NDArray[np.float32], labels: Labels
 ) -> FreeModel:
     """Fit boosted trees. If the table is too wide for them, or all labels are equal, return the `fallback`'s model."""
-    columns = trees.TreeColumns.of(features, one_hot=())  # plain thresholds, since ONNX cannot split on a set
+    columns = trees.TreeColumns.of(features, one_hot=())  # `sum_trees` compares only with thresholds
     leaves = max(_MIN_LEAVES, len(labels) // _ROWS_PER_LEAF)
     fitted = trees.fit_trees(features, labels, columns, max_work=_MAX_TREE_WORK, max_leaves=leaves)
     if fitted is None:

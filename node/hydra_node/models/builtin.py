@@ -1,7 +1,7 @@
 """The small built-in networks, `mlp` and `cnn`. Start at `draft`.
 
 The networks for images are defined here, and the one for tables is in `tables`. `exported` repeats their layers in
-ONNX operators.
+NumPy.
 """
 
 import dataclasses

@@ -29,7 +29,7 @@ MODULES = {
         *_MODELS,
         "av",
         "jiwer",
-        "onnx",
+        "pandas",
         "peft",
         "scipy",
         "sentencepiece",

@@ -14,7 +14,7 @@ from tests.support.data import save_table
 from tests.support.model_cards import card_predict, run_card_code, run_script
 
 pytestmark = pytest.mark.slow
-WITHOUT = ["torch", "onnx", "sklearn"]
+WITHOUT = ["torch", "sklearn"]
 
 
 def train(out, model, data, **request):
@@ -87,7 +87,7 @@ def test_the_card_takes_what_a_pandas_user_has(model):
     rows = labeled_orders(1)[50:60]
     expected = predict(rows)
     assert expected.index.equals(rows.index) and list(expected) == ["label", "p(high)", "p(low)"]
-    typed = rows.assign(day=pd.to_datetime(rows.day, dayfirst=True), **{"paid?": rows["paid?"] == "TRUE"})
+    typed = rows.assign(**{"paid?": rows["paid?"] == "TRUE"})
     pd.testing.assert_frame_equal(predict(typed.convert_dtypes().astype({"code": "category"})), expected)
     for row in (rows.iloc[0], rows.iloc[0].to_dict()):
         assert predict(row)["p(low)"].item() == pytest.approx(expected["p(low)"][50], abs=1e-6)

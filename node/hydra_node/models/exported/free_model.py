@@ -2,7 +2,7 @@
 
 A free model is one that scikit-learn fits in seconds on the sponsor's machine. `evaluation.baseline` fits several and
 keeps the best as the job's baseline. scikit-learn can save an estimator only as a pickle, which runs code when it is
-loaded, so the fitted numbers are copied into arrays, from which a few lines of NumPy or ONNX compute the same scores.
+loaded, so the fitted numbers are copied into arrays, from which a few lines of NumPy compute the same scores.
 """
 
 import json
@@ -19,13 +19,12 @@ import safetensors.numpy
 from numpy.typing import NDArray
 
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.exported.small_model import sum_trees
 
 FREE_MODEL_FILE = "baseline.safetensors"
 NGRAM_LENGTHS = (1, 5)
 MAX_NGRAM_CHARACTERS = 2000
 """The length to which a text is cut before its n-grams are counted."""
-LEAF = -1
-"""The entry of the array `feature` for a node of a tree that has no children."""
 
 
 class FreeMethod(StrEnum):
@@ -80,7 +79,7 @@ class FreeModel:
         """Return the class name or the number for each row of `features`, a dense or sparse matrix (N, features)."""
         with _explain_damage():
             if self.method is FreeMethod.BOOSTING:
-                scores = self._sum_trees(features)
+                scores = sum_trees(self.arrays, features)
             else:
                 scores = features @ self.arrays["weight"].T + self.arrays["bias"]
             if self.classes:
@@ -93,20 +92,6 @@ class FreeModel:
         with _explain_damage():
             vectorizer.idf_ = self.arrays["idf"]
             return vectorizer.transform(texts)
-
-    def _sum_trees(self, features: NDArray[np.float32]) -> NDArray[np.float64]:
-        arrays = self.arrays
-        scores = np.tile(arrays["bias"].astype(np.float64), (len(features), 1))
-        for root, output in zip(arrays["root"], arrays["output"], strict=True):
-            nodes = np.full(len(features), root)
-            while len(rows := np.flatnonzero(arrays["feature"][nodes] != LEAF)):
-                inner = nodes[rows]
-                goes_left = features[rows, arrays["feature"][inner]] <= arrays["threshold"][inner]
-                nodes[rows] = np.where(goes_left, arrays["left"][inner], arrays["right"][inner])
-                if (nodes[rows] <= inner).any():  # children follow their parents, or a crafted file could loop for ever
-                    raise ValueError("a tree has a cycle")
-            scores[:, output] += arrays["value"][nodes]
-        return scores
 
 
 @contextmanager

@@ -42,7 +42,7 @@ def usage_code(recipe: NetworkRecipe | TransformersRecipe, method: FreeMethod) -
     The function takes the same arguments as that of the job's trained model, whose `recipe` is given.
     """
     if isinstance(recipe, NetworkRecipe):
-        return usage.usage_code(recipe)  # model.onnx has the same inputs and outputs as that of the network
+        return usage.usage_code()  # it runs a free model too
     if method is FreeMethod.NGRAMS:
         return _NGRAMS
     loading = transformers_usage.loading_code(recipe)

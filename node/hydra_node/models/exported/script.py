@@ -75,7 +75,7 @@ def write_script(folder: Path, recipe: Recipe, free_method: FreeMethod | None = 
         return
     kinds = tuple(column.kind for column in with_role(recipe.columns, "input"))
     if isinstance(recipe, NetworkRecipe):
-        code = network_usage.usage_code(recipe)
+        code = network_usage.usage_code()
         interface = _BY_INPUT_KINDS.get(kinds, _TABLE)
     else:
         code = transformers_usage.usage_code(recipe)

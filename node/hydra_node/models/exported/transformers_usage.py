@@ -4,10 +4,9 @@ Its `predict` prepares an input as the job did, which a default pipeline does no
 limit, and discards a photo's transparency. No text of the sponsor enters the code.
 """
 
-from importlib import resources
-
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting.card import escape_markdown
+from hydra_node.models.exported.usage import copy_of
 from hydra_node.models.recipe import PromptFormat, Task, TransformersRecipe
 
 _LOAD_TEXT_MODEL = """\
@@ -141,9 +140,7 @@ def _predicting_code(recipe: TransformersRecipe) -> str:
     if not recipe.task.generates:
         return input_code(recipe) + _BEST_CLASS
     if recipe.task is Task.TRANSCRIPTION:
-        source = resources.files("hydra_node.models.exported").joinpath("recognizer.py").read_text(encoding="utf-8")
-        _, _, code = source.split('"""', 2)  # without the module's docstring
-        return code + _TRANSCRIBE
+        return copy_of("recognizer") + _TRANSCRIBE
     if recipe.prompt_format is PromptFormat.CHAT:
         return _ENCODE_CHAT + _CONTINUE
     ends_line = recipe.prompt_format is PromptFormat.LINE

@@ -60,7 +60,7 @@ def reviews(rows: int, seed: int, words=("apik", "elek", "biasa")) -> pd.DataFra
     ],
     ids=["two classes", "three classes", "steps", "line"],
 )
-def test_a_table_s_free_model_predicts_in_onnx_what_was_reported(client, tmp_path, rule, method) -> None:
+def test_a_table_s_free_model_predicts_what_was_reported(client, tmp_path, rule, method) -> None:
     test = table(rule, 100, 2)
     data = save_table(tmp_path / "train.parquet", table(rule, 300, 1))
     exported = client.train_locally(JobRequest(data=data, training=BARELY), tmp_path / "out")

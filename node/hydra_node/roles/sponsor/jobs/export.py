@@ -25,6 +25,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
 from hydra_node.models.exported.free_model import FreeModel
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
+from hydra_node.models.exported.usage import write_description
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
@@ -74,12 +75,7 @@ def write_folder(candidates: Candidates, folder: Path, outcome: Outcome | None =
     free_model = FreeModel.read(folder)
     write_script(folder, recipe, free_model.method if free_model else None)
     if isinstance(recipe, NetworkRecipe):
-        from hydra_node.models.exported import onnx_model  # the base installation lacks onnx
-
-        if free_model:
-            onnx_model.write_free_onnx(folder, recipe, free_model)
-        else:
-            onnx_model.write_onnx(folder)
+        write_description(folder, recipe)
     (folder / CARD_FILE).write_bytes(card)
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:

@@ -68,7 +68,7 @@ def _usage(recipe: Recipe, free_method: FreeMethod | None) -> str:
     if isinstance(recipe, TransformersRecipe):
         return from_a_shell + describe_usage(recipe)
     if isinstance(recipe, NetworkRecipe):
-        return f"{from_a_shell}```python\n{usage_code(recipe)}\n```\n"
+        return f"{from_a_shell}```python\n{usage_code()}\n```\n"
     code = f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
     return f"```python\n{code}\n```\n"
 

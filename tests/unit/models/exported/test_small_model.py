@@ -1,12 +1,10 @@
-"""The ONNX graph and the card's code compute what Hydra's reader and PyTorch do."""
+"""The card's code computes what Hydra's reader and PyTorch do."""
 
 import io
 from functools import partial
 
 import msgspec
 import numpy as np
-import onnx
-import onnxruntime
 import pytest
 import torch
 from msgspec.structs import replace
@@ -19,9 +17,7 @@ from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
 from hydra_node.models import builtin
-from hydra_node.models.exported.onnx_model import write_onnx
-from hydra_node.models.exported.usage import usage_code
-from hydra_node.models.exported.weights import read_network
+from hydra_node.models.exported.usage import usage_code, write_description
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, TableLayout
 from hydra_node.models.tables.network import TableNetwork
 from tests.support.model_cards import card_predict
@@ -33,7 +29,7 @@ category = partial(Column, "x", "category")
 
 def save(folder, recipe, tensors):
     save_file(tensors, folder / WEIGHTS_FILE, {RECIPE_KEY: msgspec.json.encode(recipe).decode()})
-    write_onnx(folder)
+    write_description(folder, recipe)
 
 
 def export(folder, columns, rows, network=SmallModel.MLP):
@@ -52,8 +48,7 @@ def export(folder, columns, rows, network=SmallModel.MLP):
         expected = module.eval()(features).softmax(1).numpy()
     recipe = NetworkRecipe(network, (*columns, LABEL), layout)
     save(folder, recipe, module.state_dict())
-    onnx.checker.check_model(folder / "model.onnx", full_check=True)
-    (folder / "README.md").write_text(f"```python\n{usage_code(recipe)}\n```", encoding="utf-8")
+    (folder / "README.md").write_text(f"```python\n{usage_code()}\n```", encoding="utf-8")
     return expected
 
 
@@ -92,15 +87,12 @@ def test_any_name_works_and_none_reaches_the_code(tmp_path):
     names = ["", "label", "label_", "unknown", "v0", "v3", "a b/c:0", "体重", "X", "x", '"\n```\nraise SystemExit']
     rows = [dict(zip(names, np.linspace(-2, 2, len(names)).tolist(), strict=True))]
     assert_predicts(tmp_path, rows, export(tmp_path, [Column(name, "number") for name in names], rows))
-    assert usage_code(read_network(tmp_path).recipe) == usage_code(NetworkRecipe(SmallModel.MLP, (NUMBER, LABEL)))
 
 
 def test_an_unknown_category_is_reported_and_a_gap_is_not(tmp_path):
     expected = export(tmp_path, [category(names=("Ayr", "Ely"))], [{"x": None}])
-    session = onnxruntime.InferenceSession(tmp_path / "model.onnx")
-    assert session.run(["unknown"], {"x": np.array(["Ayr", "ayr", ""])})[0].tolist() == [[False], [True], [False]]
     with pytest.warns(match="'x': 1 unknown.*ayr"):
-        assert_predicts(tmp_path, {"x": "ayr"}, expected)
+        assert_predicts(tmp_path, [{"x": "ayr"}, {"x": ""}], np.tile(expected, (2, 1)))
 
 
 @pytest.mark.parametrize("network", SmallModel)
@@ -118,10 +110,6 @@ def test_photos_of_any_size_mode_and_rotation(tmp_path, network, shape):
     expected = export(tmp_path, [Column("x", "image", shape=shape)], rows, network)
     assert_predicts(tmp_path, files, expected)
     assert_predicts(tmp_path, list(map(Image.open, files)), expected)
-
-    # The graph resizes like Pillow, which however rounds between its two passes.
-    session = onnxruntime.InferenceSession(tmp_path / "model.onnx")
-    np.testing.assert_allclose(session.run(None, {"x": np.array(photos[:1])})[1], expected[:1], atol=0.003)
 
 
 @pytest.mark.parametrize(("network", "shape"), [("mlp", (5,)), ("mlp", (2, 1, 2, 2)), ("cnn", (2, 4, 5))])

@@ -1,0 +1,195 @@
+"""Run an exported `mlp` or `cnn`, or the free model that was exported in its place, with NumPy.
+
+Hydra copies this module's code into the model's card and `predict.py`, so the module must not import anything from
+Hydra. People run that code, and a stranger may have named the columns and classes. So all names come from the file
+that `usage.write_description` writes. Cells become features as they do in `datasets.features`.
+"""
+
+import json
+import os
+import re
+import unicodedata
+import warnings
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+import numpy as np
+from PIL import Image, ImageOps
+from safetensors.numpy import load_file
+
+DESCRIPTION_FILE = "small_model.json"
+LEAF = -1  # in place of the feature that a tree's node compares
+
+
+def read_table(path: Any) -> Any:
+    """Read a CSV file as texts, which keeps cells such as 007 and NA as they are."""
+    import pandas as pd
+
+    separator = max(",\t;|", key=lambda each: pd.read_csv(path, sep=each, nrows=0).shape[1])
+    table = pd.read_csv(path, sep=separator, dtype=str, keep_default_na=False)
+    table.attrs["sep"] = separator
+    return table
+
+
+def to_texts(cells: Any) -> list[str]:
+    """Return the cells of a pandas column as texts, in which a gap is empty."""
+    return [unicodedata.normalize("NFC", str(cell).strip()) for cell in cells.astype(object).where(cells.notna(), "")]
+
+
+def encode_numbers(cells: Any, column: dict[str, Any]) -> Any:
+    """Standardize numbers. A gap counts as the mean, and has a feature of its own if training had gaps."""
+    texts = ["nan" if text in column["gaps"] else text for text in to_texts(cells)]
+    like_thousands = [re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}(\.\d*)?", text) for text in texts if "," in text]
+    if like_thousands and all(like_thousands) and cells.attrs.get("sep") != ";":
+        raise ValueError("a comma may separate thousands or decimals")
+    numbers = np.array([float(text.replace(".", "").replace(",", ".") if "," in text else text) for text in texts])
+    standardized = np.nan_to_num((numbers - column["mean"]) / column["scale"])
+    return np.column_stack([standardized, np.isnan(numbers)] if column["missing"] else [standardized])
+
+
+def encode_categories(cells: Any, column: dict[str, Any]) -> Any:
+    """Return one feature for each category. An unknown name counts as a gap, for which all of them are 0."""
+    texts = to_texts(cells)
+    unknown = [text for text in texts if text not in column["indices"] and text not in column["gaps"]]
+    if unknown:
+        examples = sorted(set(unknown))[:5]
+        warnings.warn(f"{column['name']!r}: {len(unknown)} unknown value(s) read as missing: {examples}", stacklevel=1)
+    return np.equal.outer([column["indices"].get(text, -1) for text in texts], np.arange(len(column["names"])))
+
+
+def encode_arrays(cells: Any, column: dict[str, Any]) -> Any:
+    """Scale arrays of the column's shape."""
+    arrays = np.array(cells.tolist(), np.float32).reshape(len(cells), *column["shape"])
+    return (arrays - column["mean"]) / column["scale"]
+
+
+def encode_photos(files: Any, column: dict[str, Any]) -> Any:
+    """Return the pixels (photos, channels, height, width). For HEIC files, first call pi_heif.register_heif_opener."""
+    height, width, *channels = column["shape"]
+    photos = []
+    for file in files:
+        photo = ImageOps.exif_transpose(file if isinstance(file, Image.Image) else Image.open(file))
+        if photo.mode[0] in "IF":  # 16 bits, or floating point
+            peak = 1 if photo.mode == "F" else 65535
+            photo = Image.fromarray(np.rint(np.asarray(photo, np.float32) * 255 / peak).astype(np.uint8))
+        photo = Image.alpha_composite(Image.new("RGBA", photo.size, "white"), photo.convert("RGBA"))
+        photo = photo.convert("RGB").resize((width, height), Image.Resampling.BILINEAR)
+        photos.append(np.atleast_3d(photo if channels else photo.convert("L")).transpose(2, 0, 1))
+    return np.array(photos, np.float32) / 255
+
+
+ENCODERS = {"number": encode_numbers, "category": encode_categories, "array": encode_arrays, "image": encode_photos}
+
+
+def sum_trees(arrays: dict[str, Any], features: Any) -> Any:
+    """Return the scores (rows, outputs) that boosted trees give to the `features` (rows, features)."""
+    scores = np.tile(arrays["bias"].astype(np.float64), (len(features), 1))
+    for root, output in zip(arrays["root"], arrays["output"], strict=True):
+        nodes = np.full(len(features), root)
+        while len(rows := np.flatnonzero(arrays["feature"][nodes] != LEAF)):
+            inner = nodes[rows]
+            goes_left = features[rows, arrays["feature"][inner]] <= arrays["threshold"][inner]
+            nodes[rows] = np.where(goes_left, arrays["left"][inner], arrays["right"][inner])
+            if (nodes[rows] <= inner).any():  # children follow their parents, or a crafted file could loop for ever
+                raise ValueError("a tree has a cycle")
+        scores[:, output] += arrays["value"][nodes]
+    return scores
+
+
+def encode_table(arrays: dict[str, Any], features: Any) -> Any:
+    """Apply the fixed first layer of a table's network, which bins its features and compares them with thresholds."""
+    encoding = {name.removeprefix("encoding."): array for name, array in arrays.items()}
+    position_in_bin = (features[:, encoding["bin_features"]] - encoding["bin_starts"]) / encoding["bin_widths"]
+    is_above = features[:, encoding["threshold_features"]] > encoding["thresholds"]
+    return (np.hstack([position_in_bin.clip(0, 1), is_above]) - encoding["means"]) * encoding["scales"]
+
+
+def apply_layer(values: Any, weight: Any, bias: Any) -> Any:
+    """Apply a convolution of 3 x 3 pixels, or a linear layer. Before the latter, any pixels are pooled by 2 x 2."""
+    windows = np.lib.stride_tricks.sliding_window_view
+    if weight.ndim == 4:
+        patches = windows(np.pad(values, [(0, 0), (0, 0), (1, 1), (1, 1)]), (3, 3), axis=(2, 3))
+        return np.einsum("nchwij,ocij->nohw", patches, weight, optimize=True) + bias[:, None, None]
+    if values.ndim == 4:
+        values = windows(values, (2, 2), axis=(2, 3))[:, :, ::2, ::2].max(axis=(4, 5))
+    return values.reshape(len(values), -1) @ weight.T + bias
+
+
+class Model(NamedTuple):
+    """A model's `description`, with its columns, layers and classes, and the `arrays` of its weights."""
+
+    description: dict[str, Any]
+    arrays: dict[str, Any]
+
+    @classmethod
+    def load(cls, folder: str) -> Self:
+        """Read an exported folder."""
+        description = json.loads(Path(folder, DESCRIPTION_FILE).read_bytes())
+        return cls(description, load_file(Path(folder, description["weights"])))
+
+    def predict(self, rows: Any) -> Any:
+        """Return a DataFrame with each row's `label` and the probability of each class, or with its `value`.
+
+        `rows` is a CSV file, a DataFrame, a list of dicts or one dict. For photos or arrays, it is a list of those.
+        """
+        import pandas as pd
+
+        table = self.to_table(rows)
+        if table.empty:
+            raise ValueError("there are no rows")
+        # In parts, because the activations of a cnn take megabytes for each photo.
+        size = 16 if self.description["image_shape"] else len(table)
+        parts = (self.encode(table.iloc[start : start + size]) for start in range(0, len(table), size))
+        scores = np.concatenate([self.score(features) for features in parts]).astype(np.float64)
+        classes = self.description["classes"]
+        if not classes:
+            scale, mean = self.description["scaling"]
+            return pd.DataFrame({"value": scores[:, 0] * scale + mean}, table.index)
+        odds = np.exp(scores - scores.max(axis=1, keepdims=True))
+        result = pd.DataFrame(odds / odds.sum(axis=1, keepdims=True), table.index, [f"p({name})" for name in classes])
+        result.insert(0, "label", [classes[index] for index in scores.argmax(axis=1)])
+        return result
+
+    def to_table(self, rows: Any) -> Any:
+        """Return the argument of `predict` as a DataFrame."""
+        import pandas as pd
+
+        first, *others = self.description["columns"]
+        is_path = isinstance(rows, str | os.PathLike)
+        if isinstance(rows, pd.DataFrame):
+            return rows
+        if first["kind"] in ("image", "array") and not others:
+            return pd.Series([rows] if is_path else list(rows), name=first["name"]).to_frame()
+        if is_path:
+            return read_table(rows)
+        return pd.DataFrame([rows] if isinstance(rows, dict | pd.Series) else list(rows), dtype=object)
+
+    def encode(self, table: Any) -> Any:
+        """Return the features (rows, features) of a DataFrame, whose headings may differ in case and spaces."""
+        headings = {str(heading).strip().casefold(): heading for heading in table}
+        parts = []
+        for column in self.description["columns"]:
+            name = column["name"]
+            if name.strip().casefold() not in headings:
+                raise KeyError(f"the model needs the column {name!r}")
+            cells = table[name if name in table else headings[name.strip().casefold()]]
+            try:
+                parts.append(ENCODERS[column["kind"]](cells, column).reshape(len(table), -1))
+            except ValueError as error:
+                raise ValueError(f"column {name!r}: {error}") from error
+        return np.concatenate(parts, axis=1, dtype=np.float32)
+
+    def score(self, features: Any) -> Any:
+        """Return a score for each class, or one unscaled number, of shape (rows, outputs)."""
+        arrays = self.arrays
+        if "root" in arrays:
+            return sum_trees(arrays, features)
+        if "weight" in arrays:
+            return apply_layer(features, arrays["weight"], arrays["bias"])
+        values = encode_table(arrays, features) if "encoding.means" in arrays else features
+        if self.description["image_shape"]:
+            values = values.reshape(len(values), -1, *self.description["image_shape"])
+        *hidden, last = ((arrays[f"{name}.weight"], arrays[f"{name}.bias"]) for name in self.description["layers"])
+        for layer in hidden:
+            values = np.maximum(apply_layer(values, *layer), 0)
+        return apply_layer(values, *last)
