@@ -16,7 +16,7 @@ from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models import buckets, builtin, packaging, phones, sample_text
+from hydra_node.models import buckets, builtin, packaging, phones
 from hydra_node.models.draft import Draft, naming_the_architecture
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget
@@ -46,8 +46,7 @@ def draft_model(
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
         options.reject_changed(f"--model {model}", "target_language")
-        drafted = builtin.draft(ipfs, SmallModel(model), data, options, note)
-        return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
+        return builtin.draft(ipfs, SmallModel(model), data, options, note)
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note, is_default=is_default)

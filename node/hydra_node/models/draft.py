@@ -70,7 +70,6 @@ class Draft:
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that export needs, such as a config and a tokenizer, by name.
-        sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         split: Which of the sponsor's rows are held out. Its `validation` has only the rows that the job scores.
         embeddings: What a pretrained classifier computes for some of the sponsor's rows before it is trained.
         other_sizes: For speech, what the job would take with each usual size of the model.
@@ -88,7 +87,6 @@ class Draft:
     reads_padding: bool = False
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
-    sample: str = ""
     split: Split | None = None
     embeddings: FrozenEmbeddings | None = None
     other_sizes: Sequence[ModelSize] = ()

@@ -10,7 +10,6 @@ import numpy as np
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Indices, Sampler
-from hydra_node.compute.data.samples import split_order
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
@@ -107,9 +106,6 @@ def draft(
         ordered = spool.arrange(scored, options.seed)
         dataset, lengths = store_samples(ipfs, feeds, preprocessor.fit_slots(ordered.samples, sizes), data.license_name)
     stored = sharded.open_dataset(ipfs, dataset)
-    [shown] = stored.take(
-        split_order(options.seed, len(stored)).indices(ordered.held_out, ordered.held_out + 1).tolist()
-    )
     if len(training) < len(split.training) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept
 
@@ -144,7 +140,6 @@ def draft(
         reads_padding=preprocessor.READS_PADDING,
         targets_per_sample=round(preprocessor.targets / len(stored), 2) or 1.0,
         files=files,
-        sample=preprocessor.describe(shown),
         other_sizes=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
         split=replace(split, validation=scored[np.isin(scored, ordered.rows)]),  # the model may have skipped some
     )

@@ -88,6 +88,10 @@ class Sponsor:
         stored = sharded.open_dataset(self.ipfs, self.draft([row]).dataset)
         return [(each["input"].tolist(), (each["label"] >= 0).tolist()) for each in stored]
 
+    def text(self, row):
+        [(ids, _)] = self.samples(row)
+        return self.tokenizer.decode(ids)
+
     def targets(self, row):
         return [self.tokenizer.decode(list(compress(*sample))) for sample in self.samples(row)]
 
@@ -216,19 +220,14 @@ EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
         ),
     ],
 )
-def test_every_layout_gives_the_same_messages_and_the_plan_shows_them(sponsor, row, earlier):
+def test_every_layout_gives_the_same_messages(sponsor, row, earlier):
     sponsor.save(CHAT_TEMPLATE)
     row = row | {"system": "S"}
     assert sponsor.targets(row) == ["C</s>"]
-    assert sponsor.draft([row]).sample == rf"<system>S</s>{earlier}<user>A\n\nB</s><assistant>[[C</s>]]"
+    assert sponsor.text(row) == f"<system>S</s>{earlier}<user>A\n\nB</s><assistant>C</s>"
 
 
 def test_a_model_without_a_template_reads_the_system_prompt_too(sponsor):
     sponsor.save(None)
-    assert sponsor.draft([{"system": "S", "prompt": "A", "completion": "B"}]).sample == r"<s>S\n\nA\n[[B</s>]]"
-
-
-def test_the_shown_sample_is_truncated_like_the_trained_one_and_cannot_control_a_terminal(sponsor):
-    sponsor.save(CHAT_TEMPLATE)
-    shown = sponsor.draft([{"prompt": "\x1b[2J\u202e", "completion": "b" * 900}]).sample
-    assert shown.isprintable() and len(shown) < 400 and shown.endswith("bbb]]")
+    row = {"system": "S", "prompt": "A", "completion": "B"}
+    assert (sponsor.text(row), sponsor.targets(row)) == ("<s>S\n\nA\nB</s>", ["B</s>"])

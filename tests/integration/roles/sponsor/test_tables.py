@@ -105,9 +105,9 @@ def test_the_baseline_for_images_is_a_linear_model(ipfs):
 
 
 @pytest.mark.slow
-def test_a_local_plan_may_read_coordinates_and_shows_a_row(tmp_path):
+def test_a_local_plan_may_read_coordinates(tmp_path):
     rows = "".join(f"{n},48.{n}123,{'ab'[n % 2]}\n" for n in range(40))
     (tmp_path / "homes.csv").write_text("_index,latitude,label\n" + rows)
     request = JobRequest(model="mlp", data=tmp_path / "homes.csv")
     client = Client(Config(home=tmp_path))
-    assert re.search(r"sample:   latitude=48\.\d+ -> \[\[[ab]]]", plan_locally(client.session, request).appendix)
+    assert plan_locally(client.session, request).train_samples

@@ -139,9 +139,8 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
 AMHARIC = "ውሃው ዛሬ ንጹህ ነው"
 
 
-def test_a_sample_is_shown_unless_one_language_is_unreadable(draft):
+def test_data_is_refused_if_one_language_is_unreadable(draft):
     rows = [{"text": "good film", "label": label} for label in "ab" * 30]
-    assert re.fullmatch(r"\[CLS] good film \[SEP] -> \[\[[ab]]]", draft("bert", rows).sample)
     unreadable = [rows[0] | {"text": AMHARIC}]
     draft("bert", rows + unreadable)  # one stray row stops nothing
     with pytest.raises(HydraError, match=r"6 of 66 rows.*row 61, column 'text'.*multilingual model.*--model"):
@@ -149,7 +148,7 @@ def test_a_sample_is_shown_unless_one_language_is_unreadable(draft):
 
 
 def test_emoji_do_not_make_a_text_unreadable(draft):
-    assert "[UNK] [UNK]" in draft("bert", [{"text": "good 🎉 🎉 🎉", "label": label} for label in "ab" * 9]).sample
+    assert draft("bert", [{"text": "good 🎉 🎉 🎉", "label": label} for label in "ab" * 9]).lengths
 
 
 def test_a_contributed_row_that_the_model_cannot_read_stops_no_job(ipfs, tmp_path):

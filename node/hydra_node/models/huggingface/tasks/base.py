@@ -16,7 +16,6 @@ from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.models.huggingface.tasks.target_slots import TargetSlots
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.models.recipe import PromptFormat
-from hydra_node.models.sample_text import mark, shorten
 
 Batch = Mapping[str, Tensor]
 
@@ -88,16 +87,6 @@ class Preprocessor(ABC):
     def special_targets(self) -> tuple[int, ...]:
         """Return the special tokens that the samples so far teach the model to write."""
         return ()
-
-    def describe(self, sample: Row) -> str:
-        """Decode a stored sample to one short line, in which its targets are marked."""
-        return f"{shorten(self._describe_input(sample['input']))} -> {mark(self._describe_label(sample['label']))}"
-
-    def _describe_input(self, values: Any) -> str:
-        return f"(image {list(values.shape)})"
-
-    def _describe_label(self, label: Any) -> str:
-        return str(self.model.config.id2label[label.item()])
 
     def _select(self, kinds: tuple[str, ...], limit: int = 1) -> list[str]:
         """Return the names of the input columns of the given kinds, and report the others as ignored."""

@@ -26,7 +26,6 @@ from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inpu
 from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
-from hydra_node.models.sample_text import describe_tokens
 
 
 def language_loss(
@@ -78,13 +77,6 @@ class LanguageModeling(TextPreprocessor):
             prompt, response = dialogue.as_texts()
             prompt += "" if prompt[-1:].isspace() or response[:1].isspace() else "\n"
             yield from self._masked(self._tokenize_document(prompt, response))
-
-    def describe(self, sample: Row) -> str:
-        is_target = [
-            False,
-            *(sample["label"][1 : len(sample["input"])] != IGNORE_INDEX),
-        ]  # nothing predicts the first token
-        return describe_tokens(self.processor, sample["input"].tolist(), is_target)
 
     def special_targets(self) -> tuple[int, ...]:
         return tuple(sorted(token for token, _ in self._marker_targets.most_common(MAX_TRAINED_TOKENS)))

@@ -98,13 +98,6 @@ class Transcription(Preprocessor):
         labels = batch["label"][:, : self.slots.count(sound.shape[1])]
         return transcript_loss(model, sound, self._prefix, labels, self._vocabulary)
 
-    def _describe_input(self, values: Any) -> str:
-        positions = len(values) * 4 // (2 * self.model.config.num_mel_bins)
-        return f"({positions / speech_windows.POSITIONS_PER_SECOND:.1f} s of sound)"
-
-    def _describe_label(self, label: Any) -> str:
-        return str(self.processor.tokenizer.decode(label[label != IGNORE_INDEX].tolist()))
-
     def _reason_to_skip(self, labels: Sequence[int]) -> str:
         """Return why a row with the transcript tokens `labels` is left out of training, or "" if the row is usable.
 

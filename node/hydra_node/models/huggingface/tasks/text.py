@@ -78,9 +78,6 @@ class TextPreprocessor(Preprocessor):
         self.changes[self._truncated] += 1
         return self.processor(*texts, truncation=True, max_length=self._max_length)
 
-    def _describe_input(self, values: Any) -> str:
-        return str(self.processor.decode(values.tolist()))
-
     def _sample(self, ids: list[int], label: Any) -> Row:
         largest = max(ids)
         if largest >= self._vocabulary:

@@ -66,7 +66,6 @@ class JobPlan(NamedTuple):
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
-        sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         graphs: The program's graphs. While a plan holds them, opening the program parses and plans nothing again.
         other_sizes: For speech, what the job would take with each usual size of the model.
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
@@ -87,7 +86,6 @@ class JobPlan(NamedTuple):
     input_bytes: int
     working_bytes: int
     has_rounded_weights: bool
-    sample: str
     graphs: Mapping[int, Graphs]
     other_sizes: Sequence[ModelSize] = ()
     tab_bytes: float = 0
@@ -171,7 +169,7 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             program_cid = ipfs.add(folder)
             report(Busy("waiting for the free baseline"))
             prepared = finish_validation()
-        sample, other_sizes, defaults = draft.sample, draft.other_sizes, draft.defaults
+        other_sizes, defaults = draft.other_sizes, draft.defaults
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -221,7 +219,6 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             input_bytes=input_bytes(ipfs, spec),
             working_bytes=profiler.working_bytes(model.program),
             has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
-            sample=sample,
             graphs=program.graphs,
             other_sizes=other_sizes,
             tab_bytes=tab_bytes,

@@ -17,7 +17,7 @@ from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vec
 from hydra_node.evaluation.curve import PATIENCE
 from hydra_node.evaluation.validation_text import describe_baseline, warn_of_weak_start
 from hydra_node.events import Listener, Notice, Plan
-from hydra_node.models import phones, sample_text
+from hydra_node.models import phones
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, fully_seated, relay_seconds
 from hydra_node.protocol.jobs.pace import describe_best_effort
@@ -167,7 +167,6 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
         "size": describe_model(spec).removeprefix(f"{spec.provenance.description}, "),
         "speed": f"{format_number(plan.samples_per_s)} samples/s on one core of this machine",
         "data": f"{plan.train:,} training and {plan.validation.samples:,} validation samples; {publicity}",
-        "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
         "training": f"{spec.steps:,} steps of {spec.global_batch:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, "
         f"{spec.optimizer.name} with learning rate {spec.optimizer.lr:g}",
