@@ -17,11 +17,6 @@ MIN_MICRO_BATCHES = 16  # in one trainer's share of a step
 LORA_RANK = 4  # at which a phone uploads about as fast as it computes
 OVERHEAD_TOKENS = 64  # charged for each micro-batch, so that few are small
 
-# A typical phone.
-LINK_SPEED = 10e6 / 8  # bytes per second, in each direction
-RELATIVE_SPEED = 0.4  # against one core of the sponsor's machine
-
-MIN_USEFUL_SPEEDUP = 1.2
 
 # The laptops that a group lends to a speech job. Decision 0224 has the measurements.
 LAPTOPS = 4
@@ -59,30 +54,3 @@ def describe_tabs(spec: TrainingSpec, samples_per_s: float, tab_bytes: float) ->
         f"about {duration} with {LAPTOPS} laptops' browser tabs on a fast Wi-Fi; "
         f"each needs {tab_bytes / 1e9:.1f} GB of memory, and uploads {decimal(upload_bytes)} per clip"
     )
-
-
-def describe(spec: TrainingSpec, micro_batch: int, samples_per_s: float, sample_bytes: float = 0.0) -> str:
-    """Tell a sponsor how much phones can help.
-
-    Args:
-        spec: The job.
-        micro_batch: The most samples in a micro-batch.
-        samples_per_s: The speed of one core.
-        sample_bytes: The size of a sample, which matters for photos.
-    """
-    share = spec.global_batch / spec.min_trainers
-    alone = share / samples_per_s
-    traffic = round(2 * 4 * spec.parameters + micro_batch * sample_bytes)
-    first_result = traffic / LINK_SPEED + micro_batch / samples_per_s / RELATIVE_SPEED
-    facts = (
-        f"a gateway's core takes {alone:,.2f} s for its {math.ceil(share / micro_batch)} or more micro-batches, and a "
-        f"phone on 10 Mbit/s {first_result:,.2f} s for its first ({decimal(traffic)} of traffic)"
-    )
-    if alone < MIN_USEFUL_SPEEDUP * first_result:
-        remedies = ["raise --batch"]
-        if spec.min_trainers > 1:
-            remedies.append("lower --min-trainers")
-        if spec.provenance.model:  # built-in networks and a sponsor's own modules have no adapters
-            remedies.append("train fewer weights (--lora)")
-        return f"{facts}, so such phones cannot help: {', or '.join(remedies)}"
-    return f"{facts}, so enough such phones make it up to {alone / first_result:.1f} times as fast"

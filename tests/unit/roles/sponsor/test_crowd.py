@@ -7,7 +7,6 @@ import pytest
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import EngineSpec, InvalidSpecError
-from hydra_node.models import phones
 from hydra_node.models.hyperparameters import FROM_SCRATCH, apply_overrides, finetuning_defaults, schedule
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task
@@ -134,18 +133,6 @@ def test_one_machines_batch_grows_with_the_data(rows: int, batch: int) -> None:
 def test_a_job_for_browsers_has_the_largest_steps_that_its_data_allows(rows: int, batch: int) -> None:
     fields = schedule(TrainingOptions(browsers=True), FROM_SCRATCH, rows, validation=0, parameters=1000)
     assert fields["global_batch"] == batch and fields["steps"] >= 50
-
-
-@pytest.mark.parametrize(("parameters", "verdict"), [(200_000, "up to 4.8 times"), (20_000_000, "cannot help")])
-def test_a_sponsor_is_told_whether_phones_can_help(parameters: int, verdict: str) -> None:
-    spec = SPEC.replace(parameters=parameters, global_batch=1000, min_trainers=2)
-    assert verdict in phones.describe(spec, micro_batch=16, samples_per_s=50)
-    assert "cannot help" in phones.describe(spec, micro_batch=16, samples_per_s=50, sample_bytes=600_000)
-
-
-def test_the_advice_for_phones_names_only_options_that_apply() -> None:
-    spec = SPEC.replace(parameters=20_000_000, min_trainers=1)
-    assert phones.describe(spec, micro_batch=16, samples_per_s=50).endswith("cannot help: raise --batch")
 
 
 def test_overrides_keep_the_planned_settings_that_they_do_not_name() -> None:

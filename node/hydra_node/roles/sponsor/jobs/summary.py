@@ -211,9 +211,6 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
         # Elsewhere, a tab needs somebody's gateway, so this is only a detail of the plan.
         label = "tabs" if plan.is_hosted and not plan.trainers else "browsers"
         lines[label] = phones.describe_tabs(spec, plan.samples_per_s, plan.tab_bytes)
-    elif spec.browsers:
-        sample_bytes = sum(tensor.nbytes for tensor in plan.examples.tensors.values()) / len(plan.examples)
-        lines["browsers"] = phones.describe(spec, plan.micro_batch, plan.samples_per_s, sample_bytes)
     if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
         lines["hint"] = "for trainers on home links, `links='home'` needs a fraction of this traffic and disk"
     return lines
