@@ -140,8 +140,8 @@ def test_responses_within_a_prompt_are_not_trained(sponsor, template, mark):
     assert sponsor.targets({"prompt": REASONING[:3], "completion": REASONING[3:]}) == ["so,B<end>"]
 
 
-def test_generation_tags_decide_what_is_trained(sponsor):
-    sponsor.save(tagged(BRACKETS.replace("{{ eos_token }}]]", "]]{{ eos_token }}")))
+def test_a_template_that_never_ends_a_response_is_reported(sponsor):
+    sponsor.save(untagged(BRACKETS.replace("{{ eos_token }}", "")))
     assert sponsor.targets({"messages": REASONING}) == [" A B"]
     assert any("may never stop" in note for note in sponsor.notes)
     assert "1 row with reasoning that the model's chat template leaves out" in sponsor.notes

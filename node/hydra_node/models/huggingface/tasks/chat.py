@@ -1,6 +1,5 @@
 """The tokens of a conversation, and which of them the assistant wrote, according to the model's chat template."""
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, cast
@@ -17,7 +16,6 @@ PLAIN_CHAT_TEMPLATE = (
 """For training a base model, which has no chat template, on conversations."""
 PROBE = "\N{SECTION SIGN}hydra0probe"
 """A text that is put into a message to see where a template writes it."""
-_GENERATION_TAG = re.compile(r"\{%[-+]?\s*generation\s*[-+]?%\}")
 
 
 class MaskedTokens(NamedTuple):
@@ -52,11 +50,6 @@ class Conversation:
 
     def encode(self) -> Iterator[MaskedTokens]:
         """Yield sequences in which each response is a target once. The last one is the whole conversation."""
-        if self._marks_responses():
-            encoded = self._apply(return_dict=True, return_assistant_tokens_mask=True)
-            marked = MaskedTokens(encoded["input_ids"], list(map(bool, encoded["assistant_masks"])))
-            yield self._without_context(marked)
-            return
         whole = self.ids()
         is_target = [False] * len(whole)
         for turn in response_indices(self.messages, self.context):
@@ -83,23 +76,9 @@ class Conversation:
                 omitted.add("a system or other message")
         return omitted
 
-    def _without_context(self, marked: MaskedTokens) -> MaskedTokens:
-        """Unmark the responses that precede the first one after the context."""
-        turn = response_indices(self.messages, self.context)[0]
-        if turn == response_indices(self.messages)[0]:
-            return marked
-        # Changing that response shows where it is, even if the template rewrites the turns before it.
-        changed = [*self.messages[:turn], ChatMessage(role="assistant", content=PROBE), *self.messages[turn + 1 :]]
-        start = _common_length(replace(self, messages=changed).ids(), marked.ids)
-        while start and marked.is_target[start - 1]:
-            start -= 1
-        return MaskedTokens(marked.ids, [False] * start + marked.is_target[start:])
-
     def _depends_on(self, index: int, **changes: Any) -> bool:
         """Return whether changing a message changes the first sequence of `encode` that should contain it."""
-        end = len(self.messages)
-        if not self._marks_responses():
-            end = 1 + response_indices(self.messages, max(index, self.context))[0]
+        end = 1 + response_indices(self.messages, max(index, self.context))[0]
         changed = list(self.messages[:end])
         changed[index] = cast(ChatMessage, changed[index] | changes)
         return replace(self, messages=changed).text() != self.first(end).text()
@@ -115,9 +94,6 @@ class Conversation:
         latest = _common_length(other.ids(), ids)
         starts = (start for start in range(latest, shared, -1) if ids[start - 2 : start] == prompt[-2:])
         return next(starts, latest)
-
-    def _marks_responses(self) -> bool:
-        return bool(_GENERATION_TAG.search(self.tokenizer.get_chat_template()))
 
     def _apply(self, **options: bool) -> Any:
         return self.tokenizer.apply_chat_template(self.messages, **options)
