@@ -74,7 +74,7 @@ def encode_photos(files: Any, column: dict[str, Any]) -> Any:
             photo = Image.fromarray(np.rint(np.asarray(photo, np.float32) * 255 / peak).astype(np.uint8))
         photo = Image.alpha_composite(Image.new("RGBA", photo.size, "white"), photo.convert("RGBA"))
         photo = photo.convert("RGB").resize((width, height), Image.Resampling.BILINEAR)
-        photos.append(np.atleast_3d(photo if channels else photo.convert("L")).transpose(2, 0, 1))
+        photos.append(np.atleast_3d(np.asarray(photo if channels else photo.convert("L"))).transpose(2, 0, 1))
     return np.array(photos, np.float32) / 255
 
 
