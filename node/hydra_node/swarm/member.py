@@ -194,8 +194,8 @@ class Swarm:
         the swarm the model, the optimizer and the loss. It changes none of them.
 
         Args:
-            data: A map-style dataset, which is reshuffled every epoch; an `IterableDataset`; or a `DataLoader` of
-                either, whose `shuffle`, `drop_last`, `collate_fn` and workers are used.
+            data: A map-style dataset, which is reshuffled every epoch, or a `DataLoader` of one, whose `shuffle`,
+                `drop_last`, `collate_fn` and workers are used.
             micro_batch_size: Maximum samples per yielded batch; larger shares use gradient accumulation. Defaults to
                 the DataLoader's `batch_size`, or 1024.
             collate: Merges a list of samples into a batch. It may drop samples, and return None if none is left.
