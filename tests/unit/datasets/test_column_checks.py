@@ -295,8 +295,14 @@ def test_a_response_that_resembles_an_annotation_is_unchanged(read):
     assert read(PAIRS | {"completion": ['{"rating": 4}'], "annotator": [1]})["completion"][0] == '{"rating": 4}'
 
 
-def test_a_campaign_collects_system_prompts_and_earlier_turns(tmp_path):
-    path = write(tmp_path / "a.json", PAIRS | {"system": ["Be brief.", None], "history": [[["Hi", "Ho"]], []]})
+@pytest.mark.parametrize("history", [[["Hi", "Ho"]], [{"role": "user", "content": "Hi"}]])
+def test_earlier_turns_in_a_column_of_their_own_are_not_silently_left_out(read, history):
+    with pytest.raises(InvalidDataError, match="history"):
+        read(PAIRS | {"history": [history, history]})
+
+
+def test_a_campaign_collects_system_prompts(tmp_path):
+    path = write(tmp_path / "a.json", PAIRS | {"system": ["Be brief.", None]})
     with open_table(path, ReadOptions(), print) as table:
         view = RowView(infer_columns(table))
         items = to_items(table, view.columns)
@@ -305,4 +311,4 @@ def test_a_campaign_collects_system_prompts_and_earlier_turns(tmp_path):
     pairs = TextEncoder.fit(view, Models(), items, seed=0).pairs
     assert ("the", "bus") in pairs and ("be", "brief") not in pairs
     assert len(items) == ROWS and view.system_prompts(items[0]) == {"Be brief."}
-    assert view.text(items[0]).startswith("Hi\nHo\nthe bus")
+    assert view.text(items[0]).startswith("the bus")

@@ -35,7 +35,6 @@ _PAIRS = (
     ("question", "answer"),
 )
 _SYSTEM_PROMPTS = ("system", "system_prompt", "system_message", "system_instruction", "sys_prompt")
-_HISTORIES = ("history", "chat_history", "conversation_history")
 _TOOLS = ("tools", "functions")  # never trained on, but their nested fields must not be taken for texts
 _PROMPTS = ("instruction", "context", "prompt", "user_prompt", "question", "problem", "query", "input")
 _SPEAKERS = ("user", "human")  # a prompt only if there is no other, because it may also name the author
@@ -48,7 +47,7 @@ _OTHER_TASKS = {
     "extractive question answering": ({"context", "question", "answers"},),
 }
 _NAME_COLUMNS = "to train one of these on a table, name its columns with --text, --label, --prompt or --completion"
-WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _HISTORIES, _TOOLS, *_COMPLETIONS))
+WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _TOOLS, *_COMPLETIONS))
 """Columns that a language model reads as one value. An object in one of them is not divided into further columns."""
 FIND_FILES = "name a folder that holds the table and its files, each under the path or the name that the table gives"
 """The remedy for cells whose files were not found."""
@@ -117,7 +116,7 @@ def _without_audio(
     if not (options.label or options.label_kind or options.text or options.image):
         roles = _generation(profiles, options)
         if roles:
-            return _conversation_context(profiles, roles) | roles
+            return _system_prompt(profiles, roles) | roles
     if options.prompt or options.completion or options.messages:
         raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
     label = find_label(profiles, options)
@@ -236,7 +235,7 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     prompts = _find_prompts(profiles)
     if not chats and len(_named(profiles, ("prompt", "completion"))) != 2:
         has_response = any(_named(profiles, tier) for tier in _COMPLETIONS)
-        earlier_turns = [*prompts, *_histories(profiles)] if has_response else []
+        earlier_turns = prompts if has_response else []
         chats = [name for name in _of_kind(profiles, "messages") if name not in earlier_turns]
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
@@ -252,7 +251,7 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     prompt = options.prompt or ",".join(name for name in prompts if name != completion)
     if prompt and completion:
         roles = _given(profiles, prompt, "text", "prompt") | _given(profiles, completion, "text", "completion")
-        for name in roles.keys() & {*_of_kind(profiles, "messages"), *_histories(profiles)}:
+        for name in roles.keys() & _of_kind(profiles, "messages"):
             roles[name] = "messages", roles[name][1]
         return roles
     if explicit:
@@ -262,23 +261,13 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
 
 def _find_prompts(profiles: Profiles) -> list[str]:
     speakers = _named(profiles, _SPEAKERS) if _named(profiles, ("assistant",)) else []
-    return _named(profiles, _PROMPTS) or speakers or _histories(profiles)
+    return _named(profiles, _PROMPTS) or speakers
 
 
-def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
-    """Return the roles of the columns that precede a prompt: a system prompt and earlier turns."""
-    others = {name: profile for name, profile in profiles.items() if name not in roles}
-    context: Roles = {}
-    for name in _named(_of_kind(others, "text", "category"), _SYSTEM_PROMPTS)[:1]:
-        context[name] = "text", "system"
-    for name in _histories(others):
-        context[name] = "messages", "prompt"
-    return context
-
-
-def _histories(profiles: Profiles) -> list[str]:
-    """Return the columns of earlier turns. A `history` that is no list, such as a patient's, is an ordinary text."""
-    return [name for name in _named(profiles, _HISTORIES) if all(each[0] == "[" for each in profiles[name].names)]
+def _system_prompt(profiles: Profiles, roles: Roles) -> Roles:
+    """Return the role of a system prompt, if one of the columns without `roles` holds that."""
+    others = [name for name in _of_kind(profiles, "text", "category") if name not in roles]
+    return dict.fromkeys(_named(others, _SYSTEM_PROMPTS)[:1], ("text", "system"))
 
 
 def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:

@@ -14,7 +14,6 @@ _CONTENT_FIELDS = ("content", "value", "text")
 KNOWN_FIELDS = frozenset({"role", "from", *_CONTENT_FIELDS, "name", *_REASONING_FIELDS})
 _TOOL_FIELDS = ("tool_calls", "function_call")
 _TOOL_SPEAKERS = ("function_call", "tool_call", "tool", "observation", "function", "function_response", "tool_response")
-_PAIR = ("user", "assistant")
 _ROLES = {
     "human": "user",
     "prompter": "user",
@@ -26,14 +25,12 @@ def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
     """Return the messages of a conversation. Raises ValueError.
 
     Args:
-        value: A list of messages, or of pairs of a question and its answer. It may be written as JSON.
+        value: A list of messages. It may be written as JSON.
         is_prompt: Whether the model only reads these messages. Then there may be none, and their flags do not matter.
     """
     turns = _parsed(value or [])
     if is_prompt and not turns:
         return []
-    if isinstance(turns, list) and all(isinstance(pair, list) and len(pair) == len(_PAIR) for pair in turns):
-        turns = [{"role": role, "content": text} for pair in turns for role, text in zip(_PAIR, pair, strict=True)]
     if not (isinstance(turns, list) and turns and all(isinstance(turn, dict) for turn in turns)):
         raise ValueError('not a conversation such as [{"role": "user", "content": "Hi"}]')
     messages = []

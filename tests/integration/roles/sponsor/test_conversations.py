@@ -210,14 +210,11 @@ EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
     [
         ({"instruction": "A", "input": "B", "output": "C"}, ""),
         ({"instruction": "A", "context": "B", "response": "C", "category": "qa"}, ""),
-        ({"question": "A\n\nB", "answer": "C", "history": []}, ""),
+        ({"question": "A\n\nB", "answer": "C"}, ""),
         ({"User": "A\n\nB", "Assistant": "C"}, ""),
         ({"prompt": "A\n\nB", "completion": "C", "label": True}, ""),
         ({"thread": [{"role": "prompter", "text": "A\n\nB"}, {"role": "assistant", "text": "C", "weight": 1}]}, ""),
-        *(
-            ({"query": "A\n\nB", "response": "C", "history": history}, "<user>Hi</s><assistant>Ho</s>")
-            for history in ([["Hi", "Ho"]], '[["Hi", "Ho"]]', EARLIER, [EARLIER[0], EARLIER[1] | {"weight": 0}])
-        ),
+        ({"prompt": [*EARLIER, turn("user", "A\n\nB")], "response": "C"}, "<user>Hi</s><assistant>Ho</s>"),
     ],
 )
 def test_every_layout_gives_the_same_messages(sponsor, row, earlier):
