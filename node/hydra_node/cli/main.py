@@ -25,7 +25,6 @@ _COMMANDS = {
     "config unset": "config.unset",
     "dashboard": "dashboard.dashboard",
     "data forget": "data.forget",
-    "data keep": "data.keep",
     "data list": "data.list_",
     "data remove": "data.remove",
     "data status": "data.status",

@@ -12,7 +12,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 class ContentState(StrEnum):
     """How much of some content the node has."""
 
-    WANTED = auto()
     INCOMPLETE = auto()
     WHOLE = auto()
 
@@ -33,22 +32,13 @@ class Storage:
         self._resolve = resolve
         self._store = store
 
-    def keep(self, cid: str, *, publish: bool = False) -> None:
-        """Have the node fetch and pin content once it runs. With `publish`, it also copies it to its Kubo daemon."""
-        root = Cid.parse(self._resolve(cid))
-        self._store.want(root)
-        if publish:
-            self._store.mark_public(root)
-
     def contents(self) -> list[Content]:
-        """List the pinned and the queued content."""
+        """List the pinned content."""
         incomplete = set(self._store.incomplete_pins())
-        pins = self._pins()
-        found = [Content(str(cid), ContentState.WANTED, "") for cid in set(self._store.wanted()) - pins.keys()]
-        for pin, (tag, cid) in pins.items():
-            state = ContentState.INCOMPLETE if pin in incomplete else ContentState.WHOLE
-            found.append(Content(str(cid), state, tag))
-        return sorted(found)
+        return sorted(
+            Content(str(cid), ContentState.INCOMPLETE if pin in incomplete else ContentState.WHOLE, tag)
+            for pin, (tag, cid) in self._pins().items()
+        )
 
     def used_bytes(self) -> int:
         """Return the disk space that counts against the setting `disk_limit`, including a trainer's files."""
@@ -57,7 +47,7 @@ class Storage:
         return usage(self._store)
 
     def remove(self, cid: str) -> int:
-        """Delete content, stop fetching it, and return the bytes freed. Blocks shared with other content stay."""
+        """Delete content, and return the bytes freed. Blocks shared with other content stay."""
         root = Cid.parse(self._resolve(cid))
         # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
         removable = ("model/", "base-model/")

@@ -85,7 +85,6 @@ def test_a_campaign_can_be_named_wherever_data_is(folder: Path) -> None:
     plan = client.plan_job(JobRequest(model="mlp", data=[folder / LOANS / "bank.csv", client.campaign(2)]))
     assert plan.train_samples + plan.validation_samples == rows
     assert client.create_dataset("campaign:2").export(folder / "copy.parquet") == rows
-    client.storage.keep("campaign:2")
     [outcome] = client.evaluate(1, test="campaign:2")
     trained_on = BANK_ROWS - client.job(1).curve().samples
     assert f"{trained_on} of the {rows} test rows also occur" in outcome.warnings[0]

@@ -260,19 +260,6 @@ async def test_corrupt_pinned_block_is_refetched(tmp_path: Path) -> None:
         assert content(b.store, file) == FILE
 
 
-async def test_wanted_content_is_pinned_once_available(tmp_path: Path) -> None:
-    file = unixfs.cid_of(FILE)
-    async with Host.start(tmp_path / "a") as a:
-        async with Host.start(tmp_path / "b", bootstrap=[str(a.address)]) as b:
-            b.store.want(file)
-        async with Host.start(tmp_path / "b", bootstrap=[str(a.address)]) as b:
-            await asyncio.to_thread(a.ipfs.add, FILE)
-            # The pin is written before the want is removed, so a crash in between loses nothing.
-            await until(lambda: b.store.wanted() == [])
-            assert file in b.store.pins()
-            assert content(b.store, file) == FILE
-
-
 async def test_a_timeout_that_coincides_with_the_end_of_a_lookup_ends_the_fetch(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,7 +19,6 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.job import pin, pin_inputs, pin_result
 from tests.support.ipfs.hostile import COLUMNS, Forger
-from tests.support.p2p.peers import until
 
 
 @dataclass
@@ -112,10 +111,3 @@ async def test_a_file_of_tiny_chunks_is_refused_at_its_root(scene: Scene, monkey
     with pytest.raises(TooLargeError, match="tiny blocks"):
         await asyncio.to_thread(scene.victim.ipfs.cat, root)
     assert scene.victim.store.usage().blocks == 1
-
-
-async def test_malformed_content_does_not_stay_wanted(scene: Scene, caplog: pytest.LogCaptureFixture) -> None:
-    store = scene.victim.store
-    store.want(scene.eve.folder([scene.eve.node([])]))
-    await until(lambda: not store.wanted())
-    assert caplog.text.count("can never be pinned") == 1

@@ -123,15 +123,6 @@ def test_a_malformed_pin_is_no_failure_of_the_store(eve: Author, held: slice) ->
         ipfs.pin(root, max_bytes=LIMIT)
 
 
-def test_deleting_a_strangers_file_spares_a_download_that_it_links_to(eve: Author) -> None:
-    shared = eve.block(b"a")
-    own, hostile = eve.node(shared, WITHHELD), eve.node(shared)
-    eve.warm(slice(None))
-    eve.store.want(own)
-    eve.store.discard(hostile)
-    assert eve.store.has(shared) and not eve.store.has(hostile)
-
-
 def test_a_model_survives_the_deletion_of_a_copy_while_it_is_stored(
     eve: Author, monkeypatch: pytest.MonkeyPatch
 ) -> None:

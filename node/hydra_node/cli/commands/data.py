@@ -75,34 +75,17 @@ def status(client: Client, output: Output) -> None:
     output.table("submissions", columns, rows, "no submissions yet", client.session.reader.currency)
 
 
-def keep(
-    content: ContentArgument,
-    publish: Annotated[bool, typer.Option("--publish", help="Also copy it to your node's Kubo daemon.")] = False,
-    *,
-    client: Client,
-    output: Output,
-) -> None:
-    """Queue content to be fetched and pinned. Your node fetches it once it is running and a peer provides it.
-
-    Example: hydra-node data keep bafyrei...
-    """
-    client.storage.keep(content, publish=publish)
-    command = f"hydra-node volunteer start --no-train --wallet {client.session.wallet_name}"
-    text = f"queued {content}; it is fetched while your node is running: {command}"
-    output.event("wanted", text, cid=content)
-
-
 def list_(client: Client, output: Output) -> None:
-    """List pinned and queued content.
+    """List pinned content.
 
     Example: hydra-node data list
     """
     rows = [astuple(each) for each in client.storage.contents()]
-    output.table("content", ("cid", "state", "tag"), rows, "no pinned or queued content")
+    output.table("content", ("cid", "state", "tag"), rows, "no pinned content")
 
 
 def remove(content: ContentArgument, client: Client, output: Output) -> None:
-    """Delete content and stop fetching it. Blocks shared with other content are kept.
+    """Delete content. Blocks shared with other content are kept.
 
     Example: hydra-node data remove bafybei...
     """

@@ -1,4 +1,4 @@
-"""Background maintenance: fetch the wantlist, repair incomplete pins and collect garbage."""
+"""Background maintenance: repair incomplete pins and collect garbage."""
 
 import asyncio
 import logging
@@ -35,7 +35,7 @@ async def collect_garbage(store: BlockStore) -> None:
 
 
 async def complete_pins(store: BlockStore, reader: FetchingReader) -> None:
-    """Fetch wanted and damaged content until canceled. A failure is retried with backoff, or when the store changes."""
+    """Fetch what is missing from damaged pins until canceled. A failure is retried with backoff, or when the store changes."""
     clock = asyncio.get_running_loop().time
     seen: tuple[int, ...] = ()
     failed: list[Cid] = []
@@ -53,7 +53,7 @@ async def complete_pins(store: BlockStore, reader: FetchingReader) -> None:
             del unchecked[-PINS_PER_CHECK:]
             check_at = clock() + CHECK_SECONDS
         if clock() >= due:
-            roots = await to_store_thread(store.wanted) + await to_store_thread(store.incomplete_pins, set(failed))
+            roots = await to_store_thread(store.incomplete_pins, set(failed))
             failed = [root for root in roots if not await _complete(store, reader, root)]
             due = clock() + backoff if failed else float("inf")
             backoff = min(2 * backoff, MAX_BACKOFF)
@@ -64,10 +64,8 @@ async def _complete(store: BlockStore, reader: FetchingReader, root: Cid) -> boo
     try:
         async with asyncio.timeout(FETCH_TIMEOUT):
             await reader.fetch_dag(root)
-            if root in await to_store_thread(store.wanted):  # it may have been removed during the fetch
-                await to_store_thread(store.pin, root)
     except RefusedInputError as error:
-        _log.warning("%s can never be pinned, and is no longer wanted: %s", root, error)
+        _log.warning("%s can never be repaired, and is unpinned: %s", root, error)
         await to_store_thread(store.discard, root)
     except (HydraError, OSError) as error:  # OSError covers timeouts and a full disk
         _log.warning("%s is not complete yet: %s", root, str(error) or "timed out")

@@ -2,7 +2,6 @@
 
     blocks/ab/abcd...   one file per block, named by its digest
     pins/CID            roots that are kept with all their descendants
-    wanted/CID          roots that the running node is to fetch and pin
     public/CID          roots that may be copied to a Kubo daemon
     tmp/                blocks that are being written
     quarantine/         corrupt blocks
@@ -100,10 +99,9 @@ class BlockStore:
         self._quarantine = self.directory / "quarantine"
         self._tmp = self.directory / "tmp"
         self._pins = _CidFolder(self.directory / "pins")
-        self._wanted = _CidFolder(self.directory / "wanted")
         self._public = _CidFolder(self.directory / "public")
         self._measured: dict[Path, tuple[float, Usage]] = {}
-        lists = (self._pins.path, self._wanted.path, self._public.path)
+        lists = (self._pins.path, self._public.path)
         try:
             for part in (self._blocks, self._quarantine, self._tmp, *lists):
                 part.mkdir(parents=True, exist_ok=True)
@@ -243,7 +241,6 @@ class BlockStore:
             if missing:
                 raise BlockNotFoundError(f"{cid} is incomplete: block {missing[0]} is missing", remedy="fetch it first")
             self._pins.add(cid)
-            self._wanted.discard(cid)
 
     def unpin(self, cid: Cid) -> None:
         """Remove a pin.
@@ -252,13 +249,12 @@ class BlockStore:
             NotPinnedError: `cid` is not pinned.
         """
         with self._locked():
-            self._wanted.discard(cid)
             if cid not in self._pins:
                 raise NotPinnedError(f"{cid} is not pinned")
             self._pins.discard(cid)
 
     def discard(self, *cids: Cid) -> int:
-        """Unpin DAGs, delete their blocks unless they are pinned or wanted, and return the bytes freed.
+        """Unpin DAGs, delete their blocks unless they are pinned, and return the bytes freed.
 
         Safe to retry after a crash. Tolerates missing or corrupt blocks in the DAG. Raises the same errors as `gc`.
         """
@@ -266,7 +262,6 @@ class BlockStore:
         with self._locked():
             # Unpin first. Otherwise two incomplete pins would block each other's removal.
             for cid in cids:
-                self._wanted.discard(cid)
                 self._pins.discard(cid)
             live = self._live_digests()
             # Delete children before parents, so that the remaining blocks are reachable after a crash.
@@ -276,17 +271,8 @@ class BlockStore:
                     filesystem.remove(self._path(each.digest))
         return removed
 
-    def want(self, cid: Cid) -> None:
-        """Add `cid` to the wantlist. The running node fetches and pins its DAG once a peer provides it."""
-        with self._locked():
-            self._wanted.add(cid)
-
-    def wanted(self) -> list[Cid]:
-        """Return the wantlist."""
-        return list(self._wanted)
-
     def mark_public(self, cid: Cid) -> None:
-        """Allow a stored or wanted DAG to be copied to the IPFS network for as long as it is stored. Does not pin."""
+        """Allow a stored DAG to be copied to the IPFS network for as long as it is stored. Does not pin."""
         self._public.add(cid)
 
     def is_public(self, cid: Cid) -> bool:
@@ -298,9 +284,9 @@ class BlockStore:
         return {cid for cid in self._public if self.has(cid)}
 
     def changes(self) -> tuple[int, ...]:
-        """Return a token that changes when any process updates the wantlist, the quarantine or the quota."""
+        """Return a token that changes when any process updates the quarantine or the quota."""
         # Not the store's own folder: on Windows, every use of the lock creates and deletes a file there.
-        return self._wanted.path.stat().st_mtime_ns, self._quarantine.stat().st_mtime_ns, self.quota or 0
+        return self._quarantine.stat().st_mtime_ns, self.quota or 0
 
     def pins(self) -> set[Cid]:
         """Return the roots of the pinned DAGs."""
@@ -331,7 +317,7 @@ class BlockStore:
     # Maintenance
 
     def gc(self, *, grace_seconds: float = 0.0) -> list[str]:
-        """Delete blocks that are neither pinned nor wanted, and return their hex digests.
+        """Delete blocks that are not pinned, and return their hex digests.
 
         Args:
             grace_seconds: Keep blocks written this recently, since they may be about to be pinned.
@@ -366,8 +352,6 @@ class BlockStore:
                     f"pin {root} is incomplete, so no block was removed",
                     remedy=f"fetch it again, or unpin it with: hydra-node data remove {root}",
                 ) from error
-        for root in self.wanted():
-            live.update(cid.digest.hex() for cid in walk_dag(root, self._available_links))
         return live
 
     def incomplete_pins(self, among: Iterable[Cid] | None = None) -> list[Cid]:

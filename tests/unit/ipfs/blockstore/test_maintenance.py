@@ -33,6 +33,13 @@ async def running(store: BlockStore, reader: FetchingReader) -> AsyncIterator[No
         await asyncio.wait([task])
 
 
+def pin_and_lose(store: BlockStore, data: bytes) -> None:
+    cid = Cid.of(Multicodec.RAW, data)
+    store.put(cid, data)
+    store.pin(cid)
+    store._path(cid.digest).unlink()
+
+
 async def test_unpinned_blocks_are_collected_after_the_grace_period(tmp_path, monkeypatch):
     monkeypatch.setattr(maintenance, "GC_INTERVAL", 0.01)
     monkeypatch.setattr(maintenance, "GC_GRACE_SECONDS", 0.01)
@@ -59,13 +66,13 @@ async def test_raising_the_quota_triggers_an_immediate_retry(tmp_path, monkeypat
         tried.set()
         store.put_all(dict.fromkeys(wanted, data))
 
+    pin_and_lose(store, data)
     store.read_quota = lambda: 1
-    store.want(cid)
     os.utime(tmp_path, (0, 0))  # backdate, because mtime resolution is coarse
     async with running(store, FetchingReader(store, fetch)):
         await tried.wait()
         store.read_quota = lambda: None
-        await until(lambda: not store.wanted())
+        await until(lambda: store.has(cid))
     assert store.get(cid) == data
 
 
@@ -82,9 +89,9 @@ async def test_fetch_is_retried_after_a_full_disk(tmp_path, monkeypatch):
             raise failures.pop()
         store.put_all(dict.fromkeys(wanted, data))
 
-    store.want(cid)
+    pin_and_lose(store, data)
     async with running(store, FetchingReader(store, fetch)):
-        await until(lambda: not store.wanted())
+        await until(lambda: store.has(cid))
     assert store.pins() == {cid}
 
 
@@ -93,7 +100,7 @@ async def test_a_timeout_is_logged_with_its_reason(tmp_path, caplog):
         raise TimeoutError
 
     store = BlockStore(tmp_path)
-    store.want(Cid.of(Multicodec.RAW, b"wanted"))
+    pin_and_lose(store, b"wanted")
     async with running(store, FetchingReader(store, fetch)):
         await until(lambda: "not complete yet" in caplog.text)
     assert "timed out" in caplog.text

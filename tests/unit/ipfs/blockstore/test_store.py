@@ -164,11 +164,9 @@ def test_a_quarantined_block_makes_only_its_own_pin_incomplete(store):
 
 def test_unrelated_files_are_ignored(store):
     cid = _file(store, content(CHUNK + 1), pin=True)
-    wanted = _raw(b"wanted")
-    store.want(wanted)
-    for folder in ("blocks", f"blocks/{cid.digest.hex()[:2]}", "pins", "wanted"):
+    for folder in ("blocks", f"blocks/{cid.digest.hex()[:2]}", "pins"):
         (store.directory / folder / ".DS_Store").write_bytes(b"notes")
-    assert (store.wanted(), store.pins()) == ([wanted], {cid})
+    assert store.pins() == {cid}
     assert (corrupt_blocks(store), store.incomplete_pins()) == ([], [])
     assert store.usage().blocks == 3
     assert store.gc() == []
@@ -208,15 +206,13 @@ def test_gc_removes_after_the_unpin(store):
         store.unpin(cid)
 
 
-def test_gc_keeps_recent_and_wanted_blocks(store):
-    new, old, renewed, wanted = (_put(store, data) for data in (b"new", b"old", b"renewed", b"wanted"))
-    for cid in (old, renewed, wanted):
+def test_gc_keeps_recent_blocks(store):
+    new, old, renewed = (_put(store, data) for data in (b"new", b"old", b"renewed"))
+    for cid in (old, renewed):
         os.utime(store._path(cid.digest), (0, 0))
     _put(store, b"renewed")
-    store.want(wanted)
     assert store.gc(grace_seconds=3600) == [old.digest.hex()]
     assert set(store.gc()) == {new.digest.hex(), renewed.digest.hex()}
-    assert store.has(wanted)
 
 
 def test_gc_aborts_when_a_pinned_dag_is_unreadable(store):
