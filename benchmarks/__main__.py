@@ -94,7 +94,7 @@ BENCHMARKS = (
     Benchmark(
         "memory",
         "memory and time of LoRA on 1,024 tokens, against peft with gradient checkpointing",
-        options=("--model", "HuggingFaceTB/SmolLM2-135M-Instruct", "--bits", "16"),
+        options=("--model", "HuggingFaceTB/SmolLM2-135M-Instruct"),
     ),
     Benchmark("gateway", "how much faster simulated phones make a gateway"),
     Benchmark("gateway_job", "one real browser beside a gateway, in a paid job", reads=(data.SUPPORT_REQUESTS,)),

@@ -1,9 +1,9 @@
 """Memory and time of a step with LoRA on a long text, against peft with gradient checkpointing.
 
-    python -m benchmarks.memory --model M --tokens N [--bits 16 | --memory GB] [--plan-only] [--json OUT]
+    python -m benchmarks.memory --model M --tokens N [--memory GB] [--plan-only] [--json OUT]
 
 M is a hub name or a folder. A folder may hold only a config.json, and the weights are then random. `hydra` runs the
-program that takes the least memory: with weights of 8 bits, or with `--bits 16` those of the checkpoint. With
+program that takes the least memory. With
 `--memory`, it runs the program that `job create` would choose for such a machine. `plain` computes in float32, which
 is torch's fastest type on most CPUs.
 
@@ -90,7 +90,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
     if options.memory:
         plan = traced.fastest_plan(Budget(options.memory * 1e9))
     else:
-        plan = MemoryPlanner(traced.graphs, traced.frozen).smallest(lossless=options.bits == 16)
+        plan = MemoryPlanner(traced.graphs, traced.frozen).smallest()
 
     parameters = sum(tensor.size for tensor in traced.trainable.values())
     operations = plan.graphs[options.tokens].gradient.operations
@@ -182,9 +182,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--model", required=True, help="a causal language model's name or folder")
     parser.add_argument("--tokens", type=int, default=1024)
-    choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--bits", type=int, choices=(8, 16), default=8, help="16 keeps the checkpoint's weights")
-    choice.add_argument("--memory", type=float, help="run the fastest plan for a machine with this many GB")
+    parser.add_argument("--memory", type=float, help="run the fastest plan for a machine with this many GB")
     parser.add_argument("--plan-only", action="store_true", help="count the memory, and run nothing")
     parser.add_argument("--without-plain", action="store_true", help="for models that do not fit in float32")
     parser.add_argument("--steps", type=int, default=3)

@@ -102,7 +102,7 @@ def compile_draft(
     (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(drafted.recipe))
     counts = traced.write(folder, plan, drafted.targets_per_sample, drafted.lengths)
 
-    # Checking the files, and not the trace, also covers what writing them has rounded.
+    # Checking the files, and not the trace, also covers how they were written.
     spec = EngineSpec.make(dataset=str(drafted.dataset), **counts._asdict(), **drafted.schedule)
     program = load_program(spec, folder.iterdir())
     if options.browsers:

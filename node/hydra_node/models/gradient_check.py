@@ -227,7 +227,7 @@ def _operations(program: Program, samples: int, bucket: int) -> float:
 
 
 def _with_own_weights(program: Program, drafted: Draft) -> dict[str, Frozen]:
-    """Return the frozen inputs of a program's graphs, with the module's weights in place of any rounded ones."""
+    """Return the frozen inputs of a program's graphs, with the module's weights in place of the stored ones."""
     _, weights = tracing.state(drafted.module)
     return program.read_frozen() | weights
 

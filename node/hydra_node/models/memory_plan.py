@@ -1,10 +1,9 @@
 """Choose the fastest way to run a program within the memory of the smallest machine that should train it.
 
-Three things save memory, each at a price:
+Two things save memory. Both cost time, and neither changes a bit of a result:
 
 1. Not caching the quantized form of frozen weights costs time in every micro-batch.
 2. Recomputing activations costs up to one more forward pass, in those buckets that need it.
-3. Storing frozen weights in 8 bits costs precision, so it comes last. The other two change no bit of a result.
 
 A job for browsers also recomputes as far as a phone's tab requires. Browsers decide about caching for themselves.
 """
@@ -40,7 +39,7 @@ class Budget:
         batch_bytes: What the samples of one step take of that.
         frequencies: How often each bucket is used, in any unit. Default: equally often.
         ceiling_bytes: The most `machine_bytes` that the network allows.
-        tab_bytes: What a browser's tab should not exceed. This may cost time, but never precision.
+        tab_bytes: What a browser's tab should not exceed.
     """
 
     machine_bytes: float = math.inf
@@ -91,32 +90,26 @@ class MemoryPlanner:
         self._recomputing: dict[int, Graphs] = {}
 
     def fastest(self, parameters: int, budget: Budget) -> MemoryPlan:
-        """Return the fastest of the most precise plans that fit, for a model with that many trainable `parameters`.
+        """Return the fastest plan that fits, for a model with that many trainable `parameters`.
 
         Raises:
             InvalidRequestError: No plan fits.
         """
         fixed_bytes = vector_bytes(parameters) + budget.batch_bytes
         available = JOB_SHARE * budget.machine_bytes - fixed_bytes
-        least_bytes = []
-        for lossless in (True, False):
-            encodings = self._encodings(lossless)
-            required = self._recomputed_for_tab(encodings, budget.tab_bytes)
-            fitting = list(self._fitting(encodings, required, available))
-            if fitting:
-                return min(fitting, key=lambda plan: self._operations(plan, budget.frequencies))
-            least_bytes.append(fixed_bytes + self._smallest(encodings, required).nbytes)
-        raise _refusal(budget, *least_bytes)
+        encodings = self._encodings()
+        required = self._recomputed_for_tab(encodings, budget.tab_bytes)
+        fitting = list(self._fitting(encodings, required, available))
+        if not fitting:
+            raise _refusal(budget, fixed_bytes + self.smallest(required).nbytes)
+        return min(fitting, key=lambda plan: self._operations(plan, budget.frequencies))
 
-    def smallest(self, *, lossless: bool) -> MemoryPlan:
-        """Return the plan that takes the least memory, either without changing a weight or with weights of 8 bits."""
-        return self._smallest(self._encodings(lossless), frozenset())
-
-    def _smallest(self, encodings: Mapping[str, Encoding], required: frozenset[int]) -> MemoryPlan:
-        *_, last = self._plans(encodings, required, cache_weights=False)
+    def smallest(self, recomputed: frozenset[int] = frozenset()) -> MemoryPlan:
+        """Return the plan that takes the least memory, among those in which at least these buckets are `recomputed`."""
+        *_, last = self._plans(self._encodings(), recomputed, cache_weights=False)
         return last
 
-    def _encodings(self, lossless: bool) -> dict[str, Encoding]:
+    def _encodings(self) -> dict[str, Encoding]:
         encodings = dict.fromkeys(self._frozen, Encoding.FLOAT32)
         # An executor would keep a float32 copy of a weight that anything but products and lookups read.
         widened = set()
@@ -126,7 +119,7 @@ class MemoryPlanner:
             is_float = isinstance(weight, CompactWeight) or weight.dtype.kind == "f"
             is_matrix = is_float and len(weight.shape) >= 2 and weight.size >= MIN_COMPACT_SIZE
             if is_matrix and name.startswith("state/") and name not in widened:
-                encodings[name] = lossless_encoding(weight) if lossless else Encoding.INT8
+                encodings[name] = lossless_encoding(weight)
         return encodings
 
     def _fitting(
@@ -200,22 +193,17 @@ class MemoryPlanner:
         return sum(view.size for view in operands if graph.nodes[view.node].name in self._frozen)
 
 
-def _refusal(budget: Budget, lossless_bytes: int, rounded_bytes: int) -> InvalidRequestError:
-    """Explain that no plan fits, given the least that the job needs with unchanged weights and with 8-bit weights."""
-    lossless_gb, rounded_gb = (math.ceil(nbytes / JOB_SHARE / 1e9) for nbytes in (lossless_bytes, rounded_bytes))
+def _refusal(budget: Budget, least_bytes: int) -> InvalidRequestError:
+    """Explain that no plan fits, given the least that the job needs."""
+    needed_gb = math.ceil(least_bytes / JOB_SHARE / 1e9)
     ceiling_gb = budget.ceiling_bytes / 1e9
-    choices = []
-    if lossless_gb <= ceiling_gb:
-        choices.append(f"--memory {lossless_gb}")
-    if rounded_gb < lossless_gb and rounded_gb <= ceiling_gb:
-        choices.append(f"--memory {rounded_gb} to round the frozen weights to 8 bits")
     shrink = "use a smaller --max-length or --micro-batch, fewer trainable parameters (see --lora) or a smaller model"
-    if choices:
-        remedy = f"pass {', or '.join(choices)}, which excludes smaller machines; or {shrink}"
+    if needed_gb <= ceiling_gb:
+        remedy = f"pass --memory {needed_gb}, which excludes smaller machines; or {shrink}"
     else:
         remedy = f"this network's validators may have only {ceiling_gb:g} GB, so {shrink}"
     return InvalidRequestError(
         f"the job does not fit a machine with {budget.machine_bytes / 1e9:g} GB of memory: it needs at least "
-        f"{rounded_bytes / 1e9:.2f} GB, and may use {JOB_SHARE * budget.machine_bytes / 1e9:.2f} GB of such a machine",
+        f"{least_bytes / 1e9:.2f} GB, and may use {JOB_SHARE * budget.machine_bytes / 1e9:.2f} GB of such a machine",
         remedy=remedy,
     )

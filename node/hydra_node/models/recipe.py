@@ -24,8 +24,7 @@ VOCABULARIES = (
 SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
 EXPORTED_FILES = ("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS, TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE)
 """All that a rebuilt transformers model can consist of."""
-SCALES_PREFIX = "scales/"
-"""Precedes the name of an 8-bit weight to name its scales, in the file from which a model is rebuilt."""
+
 RECIPE_KEY = "hydra"
 """The entry of the weights' metadata that holds their recipe."""
 MAX_LORA_RANK = 1024

@@ -9,14 +9,13 @@ import numpy as np
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.graph import Array
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, widen
+from hydra_node.compute.exact.weights import CompactWeight, Frozen, widen
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.recipe import (
     EXPORTED_FILES,
     RECIPE_FILE,
     RECIPE_KEY,
-    SCALES_PREFIX,
     WEIGHTS_FILE,
     ModuleRecipe,
     NetworkRecipe,
@@ -106,12 +105,10 @@ def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:
 def _save_as_stored(tensors: dict[str, Frozen], path: Path) -> None:
     arrays: dict[str, Array] = {}
     for name, tensor in tensors.items():
-        if isinstance(tensor, CompactWeight):
+        if isinstance(tensor, CompactWeight) and tensor.codes.itemsize == 2:
             arrays[name] = tensor.codes
-            if tensor.encoding is Encoding.INT8:
-                arrays[SCALES_PREFIX + name] = tensor.scales
         else:
-            arrays[name] = tensor
+            arrays[name] = widen(tensor)
     with path.open("wb") as file:
         file.writelines(serialization.buffers(arrays, {}))
 

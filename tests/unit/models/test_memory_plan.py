@@ -22,10 +22,9 @@ from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks import vocabulary
 from hydra_node.models.huggingface.tasks.generation import language_loss
 from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
-from hydra_node.models.memory_plan import JOB_SHARE, Budget, MemoryPlanner
+from hydra_node.models.memory_plan import JOB_SHARE, Budget
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import Task, TransformersRecipe
-from tests.support.exact.comparison import distance
 from tests.support.training.digits import digits_spec
 
 VOCABULARY = 8000
@@ -57,7 +56,7 @@ def written(folder, plan):
 
 
 @pytest.mark.slow
-def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
+def test_smaller_machines_get_slower_plans_with_the_same_gradient(tmp_path):
     plans = []
     machine_bytes = 1e9
     with pytest.raises(InvalidRequestError, match="pass --memory 1"):
@@ -76,29 +75,20 @@ def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
     assert not fastest.recomputed
     assert not fastest.slowdowns(has_frozen_weights=True)
     assert Encoding.BFLOAT16 in fastest.encodings.values()
-    is_rounded = [Encoding.INT8 in plan.encodings.values() for plan, _ in plans]
-    assert is_rounded == sorted(is_rounded)
-    assert is_rounded[-1]
-    last_lossless, _ = plans[is_rounded.index(True) - 1]
-    assert not last_lossless.cache_weights
-    assert len(last_lossless.slowdowns(has_frozen_weights=True)) == 2
-    assert last_lossless.slowdowns(has_frozen_weights=False) == ["recompute activations"]
-    assert last_lossless.recomputed == {64}, "the short bucket needs no recomputation"
+    smallest, _ = plans[-1]
+    assert not smallest.cache_weights
+    assert len(smallest.slowdowns(has_frozen_weights=True)) == 2
+    assert smallest.slowdowns(has_frozen_weights=False) == ["recompute activations"]
+    assert smallest.recomputed == {64}, "the short bucket needs no recomputation"
 
     samples = random_samples(program, 4, np.random.default_rng(0))
     expected = FlatModel.of(program).gradient(samples)
-    for (_, program), rounded in zip(plans, is_rounded, strict=True):
+    for _, program in plans:
         found = FlatModel.of(program).gradient(samples)
-        if rounded:
-            assert 0 < distance(found.vector, expected.vector) < 0.05
-        else:
-            assert (found.vector.tobytes(), found.trace.tobytes()) == (
-                expected.vector.tobytes(),
-                expected.trace.tobytes(),
-            )
+        assert (found.vector.tobytes(), found.trace.tobytes()) == (expected.vector.tobytes(), expected.trace.tobytes())
 
 
-def test_a_small_tab_costs_recomputation_but_neither_precision_nor_the_trainers_cache():
+def test_a_small_tab_costs_recomputation_but_not_the_trainers_cache():
     def tab_bytes(plan):
         gradients = [pair.gradient for pair in plan.graphs.values()]
         return tab_memory.tab_bytes(gradients, plan.encodings, cache_weights=False)
@@ -118,25 +108,9 @@ def refusal(budget):
     return str(caught.value)
 
 
-def batch_bytes_that_need_8_bits(machine_bytes):
-    """Return the size of a batch that leaves a machine room for the weights in 8 bits, but not in 16."""
-    planner = MemoryPlanner(traced().graphs, traced().frozen)
-    lossless, rounded = (planner.smallest(lossless=each).nbytes for each in (True, False))
-    parameters = sum(each.numel() for each in language_model(intermediate_size=2048).parameters() if each.requires_grad)
-    return int(JOB_SHARE * machine_bytes) - profiler.vector_bytes(parameters) - (lossless + rounded) // 2
-
-
-def test_a_refusal_says_which_memory_costs_precision():
-    batch_bytes = batch_bytes_that_need_8_bits(2e9)
-    assert "pass --memory 3, or --memory 2 to round the frozen weights" in refusal(Budget(1e9, batch_bytes))
-    for machine_bytes, is_rounded in ((2e9, True), (3e9, False)):
-        plan = traced().fastest_plan(Budget(machine_bytes, batch_bytes))
-        assert (Encoding.INT8 in plan.encodings.values()) == is_rounded
-
-
 def test_a_refusal_advises_no_memory_above_the_networks_ceiling():
-    batch_bytes = batch_bytes_that_need_8_bits(2e9)
-    assert "pass --memory 2 to round" in refusal(Budget(1e9, batch_bytes, ceiling_bytes=2e9))
+    batch_bytes = int(JOB_SHARE * 1e9)
+    assert "pass --memory 2, " in refusal(Budget(1e9, batch_bytes, ceiling_bytes=2e9))
     hopeless = refusal(Budget(1e9, batch_bytes, ceiling_bytes=1e9))
     assert "pass --memory" not in hopeless
     assert "validators may have only 1 GB" in hopeless

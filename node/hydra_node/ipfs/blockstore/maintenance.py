@@ -35,7 +35,7 @@ async def collect_garbage(store: BlockStore) -> None:
 
 
 async def complete_pins(store: BlockStore, reader: FetchingReader) -> None:
-    """Fetch what is missing from damaged pins until canceled. A failure is retried with backoff, or when the store changes."""
+    """Repair damaged pins until canceled. A failure is retried with backoff, or when the store changes."""
     clock = asyncio.get_running_loop().time
     seen: tuple[int, ...] = ()
     failed: list[Cid] = []

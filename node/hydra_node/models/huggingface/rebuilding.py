@@ -16,11 +16,9 @@ from torch import Tensor
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.engine import serialization
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, widen
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface import base_model, processor_files
 from hydra_node.models.recipe import (
-    SCALES_PREFIX,
     WEIGHTS_FILE,
     TransformersRecipe,
 )
@@ -40,7 +38,6 @@ def save_transformers(
         recipe: The job's task and adapters.
         files: The config and the processor's files, by name.
         tensors: A safetensors file with the parameters and buffers of the module that the sponsor traced.
-            An int8 tensor has its scales under SCALES_PREFIX and its name.
         folder: An existing folder.
         is_own: Whether this machine planned the job. Otherwise no file is trusted, and the call belongs in a sandbox.
 
@@ -86,7 +83,7 @@ class _Model:
         """Build the skeleton. Raises UnsupportedModelError unless `file` has all of its tensors in the right shapes."""
         with safetensors.safe_open(file, "pt") as opened:
             names = opened.keys()
-            shapes = {name: opened.get_slice(name).get_shape() for name in names if not name.startswith(SCALES_PREFIX)}
+            shapes = {name: opened.get_slice(name).get_shape() for name in names}
         stored_names = {name: name for name in shapes}
         if recipe.lora:
             stored_names = {base_model.name_without_adapters(name): name for name in shapes if ".lora_" not in name}
@@ -143,10 +140,7 @@ class _Model:
         # The file is opened each time, because whatever was read stays resident for as long as it is mapped.
         with safetensors.safe_open(self.file, "pt") as opened:
             tensor: Tensor = opened.get_tensor(stored_name)
-            if tensor.dtype is not torch.int8:
-                return tensor
-            scales = opened.get_tensor(SCALES_PREFIX + stored_name)
-        return torch.from_numpy(widen(CompactWeight(Encoding.INT8, tensor.numpy(), scales.numpy())))
+            return tensor
 
 
 def _write_tensors(path: Path, templates: Mapping[str, Tensor], read: Callable[[str], Tensor]) -> None:

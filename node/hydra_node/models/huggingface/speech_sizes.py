@@ -5,7 +5,7 @@ from typing import Any
 from hydra_node.models.recipe import ModelSize
 
 _SIZES = {"openai/whisper-tiny": (4, 384, 2), "openai/whisper-base": (6, 512, 3), "openai/whisper-small": (12, 768, 4)}
-"""The encoder's layers and their width, and the least `--memory` in GB with which the weights are not rounded.
+"""The encoder's layers and their width, and the least `--memory` in GB .
 
 The memory does not depend on the data, because every job has some windows of 30 seconds.
 """

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hydra_node.chain.enums import Kind
-from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import open_program
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.evaluation import outcome_text
@@ -101,12 +100,8 @@ def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
 
 
 def _card(candidates: Candidates, outcome: Outcome | None) -> bytes:
-    has_8_bits = Encoding.INT8 in candidates.program.manifest.encodings.values()
     test_results = outcome_text.for_card(outcome)
-    card = render_card(
-        candidates.trained, candidates.recipe, candidates.assessment, has_8_bits=has_8_bits, test_results=test_results
-    )
-    return card.encode()
+    return render_card(candidates.trained, candidates.recipe, candidates.assessment, test_results=test_results).encode()
 
 
 def describe_export(trained: TrainedModel, assessment: Assessment | None, path: Path, *further: str) -> ModelExported:

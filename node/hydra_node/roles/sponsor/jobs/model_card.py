@@ -35,7 +35,6 @@ tags: [hydra]
 
 ## Usage
 {usage}"""
-_ROUNDED_WEIGHTS = "float32. The job had the frozen weights only in 8 bits, so they differ slightly from the originals"
 _FACTS_OF_THE_DATA = ("Dataset CID", "Dataset license", "Input columns", "Predicted column")
 
 
@@ -114,7 +113,6 @@ def render_card(
     recipe: Recipe,
     assessment: Assessment | None = None,
     *,
-    has_8_bits: bool = False,
     test_results: str = "",
 ) -> str:
     """Return a model card in Markdown.
@@ -123,7 +121,6 @@ def render_card(
         trained: The job's checkpoint.
         recipe: The job's recipe.
         assessment: The checkpoint's comparison with the baseline. If that is exported, the card describes the baseline.
-        has_8_bits: Whether the job has rounded the frozen weights to 8 bits.
         test_results: A further section, from `outcome_text.for_card`.
     """
     spec = trained.spec
@@ -135,7 +132,7 @@ def render_card(
     facts = {
         "Title": job_title(spec),
         "Model": describe_model(spec),
-        "Weights": _ROUNDED_WEIGHTS if has_8_bits else "float32",
+        "Weights": "float32",
         "Base model": origin.model,
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",

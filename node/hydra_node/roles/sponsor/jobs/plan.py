@@ -21,7 +21,6 @@ from hydra_node.compute.engine import profiler, tab_memory
 from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs, Program
 from hydra_node.compute.engine.sample_costs import SampleCosts
-from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import sharded
@@ -65,7 +64,6 @@ class JobPlan(NamedTuple):
         worst_step_seconds: The time that this core needs for the costliest step that the program allows.
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
-        has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
         graphs: The program's graphs. While a plan holds them, opening the program parses and plans nothing again.
         other_sizes: For speech, what the job would take with each usual size of the model.
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
@@ -85,7 +83,6 @@ class JobPlan(NamedTuple):
     worst_step_seconds: float
     input_bytes: int
     working_bytes: int
-    has_rounded_weights: bool
     graphs: Mapping[int, Graphs]
     other_sizes: Sequence[ModelSize] = ()
     tab_bytes: float = 0
@@ -218,7 +215,6 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             worst_step_seconds=profiler.worst_step_seconds(model, train),
             input_bytes=input_bytes(ipfs, spec),
             working_bytes=profiler.working_bytes(model.program),
-            has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
             graphs=program.graphs,
             other_sizes=other_sizes,
             tab_bytes=tab_bytes,

@@ -128,12 +128,6 @@ def _show(
         report(Notice(f"warning: {risk}"))
     for warning in plan.check.warnings():
         report(warning)
-    if plan.has_rounded_weights:
-        text = (
-            "warning: to fit the memory, the frozen weights are rounded to 8 bits, in the exported model too. That "
-            "costs a little precision; a larger --memory or a smaller --max-length may avoid it"
-        )
-        report(Notice(text))
     if not plan.spec.provenance.model and "input" in plan.examples.tensors:
         warn_of_pixel_scale(report, plan.examples.tensors["input"])
     return event

@@ -9,7 +9,6 @@ import pytest
 from PIL import ExifTags, Image
 
 from hydra_node import Client, Config, JobRequest, TrainingOptions
-from hydra_node.models import memory_plan
 from hydra_node.models.recipe import Task
 from tests.support.model_cards import run_card_code, run_script
 from tests.support.training.pretrained import save_model
@@ -64,10 +63,7 @@ def make_row(task, folder, number):
         (Task.CAUSAL_LM, "llama", {"max_length": 48}),
     ],
 )
-def test_the_cards_code_reproduces_the_cards_score(tmp_path, monkeypatch, task, kind, options):
-    has_8_bits = (task, kind) == (Task.CAUSAL_LM, "llama")
-    if has_8_bits:
-        monkeypatch.setattr(memory_plan.MemoryPlanner, "fastest", lambda self, *_: self.smallest(lossless=False))
+def test_the_cards_code_reproduces_the_cards_score(tmp_path, task, kind, options):
     rows = [make_row(task, tmp_path, number) for number in range(120)]
     (tmp_path / "train.json").write_text(json.dumps(rows[:90]))
     (tmp_path / "test.json").write_text(json.dumps(rows[90:]))
@@ -79,7 +75,7 @@ def test_the_cards_code_reproduces_the_cards_score(tmp_path, monkeypatch, task, 
     )
     Client(Config(home=tmp_path / "home")).train_locally(request, tmp_path / "out")
     card = (tmp_path / "out" / "README.md").read_text(encoding="utf-8")
-    assert tmp_path.name not in card and ("only in 8 bits" in card) == has_8_bits
+    assert tmp_path.name not in card
 
     scoring = f"{SCORES.get(task, RESPONSE_BITS)}\nresult = [score(row) for row in inputs]"
     score = np.mean(run_card_code(tmp_path / "out", scoring, rows[90:]))

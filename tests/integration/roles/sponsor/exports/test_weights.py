@@ -8,11 +8,10 @@ import transformers
 
 from harness.planning import store_program
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
-from hydra_node.compute.exact.weights import Encoding, widen
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.models import memory_plan, saving
+from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs import trained_model
@@ -101,18 +100,3 @@ def test_changes_that_16_bits_cannot_hold_survive_the_export_of_a_job_without_ad
     exact = transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out").state_dict()
     for name, trained in program.unflatten(parameters).items():
         assert exact[name].numpy().tobytes() == trained.tobytes(), name
-
-
-def test_weights_of_8_bits_are_widened_and_the_card_says_so(ipfs, tmp_path, monkeypatch):
-    monkeypatch.setattr(memory_plan.MemoryPlanner, "fastest", lambda self, *_: self.smallest(lossless=False))
-    base = save_model("llama", tmp_path / "base", tie_word_embeddings=False)
-    _, program, parameters = create_job(ipfs, base, ANSWERS)
-    checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
-    export_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
-
-    [stored] = (each for name, each in program.read_frozen().items() if "embed_tokens" in name)
-    assert stored.encoding is Encoding.INT8
-    exported = safetensors.torch.load_file(tmp_path / "out" / "model.safetensors")
-    assert exported["model.embed_tokens.weight"].equal(torch.from_numpy(widen(stored)))
-    card = (tmp_path / "out" / "README.md").read_text()
-    assert "only in 8 bits" in card
