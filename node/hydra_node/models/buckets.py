@@ -15,7 +15,7 @@ from torch import nn
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices
-from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, NO_SEQUENCES, Bucket, cut
+from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, NO_SEQUENCES, Bucket
 from hydra_node.models.memory_plan import JOB_SHARE, QUANTIZING_OPERATIONS
 
 FEW_BUCKETS, MANY_BUCKETS = 6, 16
@@ -162,15 +162,6 @@ def choose_buckets(
             break
         chosen, cost = trial, trial_cost
     return sorted(chosen, key=lambda bucket: bucket.length)
-
-
-def frequencies(buckets: Sequence[Bucket], lengths: Counter[int], share: float) -> dict[int, int]:
-    """Count how often simulated trainers use each bucket, by its length. The arguments are as for `choose_buckets`."""
-    counts = {bucket.length: 0 for bucket in buckets}
-    for batch in _local_batches(lengths, share):
-        for bucket, _ in cut(buckets, batch[batch > 0]):
-            counts[bucket.length] += 1
-    return counts
 
 
 def _local_batches(lengths: Counter[int], share: float) -> Indices:

@@ -89,7 +89,7 @@ def compile_draft(
     with naming_the_architecture(drafted):
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
 
-    budget = replace(_budget(drafted, options, shapes, share), ceiling_bytes=ceiling_bytes)
+    budget = _budget(drafted, options, shapes, ceiling_bytes)
     plan = traced.fastest_plan(budget)
     has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
     if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
@@ -138,12 +138,11 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
     return chosen
 
 
-def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], share: float) -> Budget:
+def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], ceiling_bytes: float) -> Budget:
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
     tab_bytes = tab_memory.PHONE_BYTES if options.browsers else math.inf
-    frequencies = buckets.frequencies(shapes, Counter(drafted.lengths), share) if drafted.lengths else {}
-    return Budget(options.memory * 1e9, batch_bytes, frequencies, tab_bytes=tab_bytes)
+    return Budget(options.memory * 1e9, batch_bytes, ceiling_bytes, tab_bytes)
 
 
 def _check_tab(program: Program, note: Note) -> None:

@@ -10,7 +10,7 @@ A job for browsers also recomputes as far as a phone's tab requires. Browsers de
 
 import math
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from hydra_node.compute.engine import frozen as frozen_files
@@ -37,14 +37,12 @@ class Budget:
     Attributes:
         machine_bytes: The nominal memory of the smallest machine, of which a job may use JOB_SHARE.
         batch_bytes: What the samples of one step take of that.
-        frequencies: How often each bucket is used, in any unit. Default: equally often.
         ceiling_bytes: The most `machine_bytes` that the network allows.
         tab_bytes: What a browser's tab should not exceed.
     """
 
     machine_bytes: float = math.inf
     batch_bytes: int = 0
-    frequencies: Mapping[int, float] = field(default_factory=dict)
     ceiling_bytes: float = math.inf
     tab_bytes: float = math.inf
 
@@ -102,7 +100,7 @@ class MemoryPlanner:
         fitting = list(self._fitting(encodings, required, available))
         if not fitting:
             raise _refusal(budget, fixed_bytes + self.smallest(required).nbytes)
-        return min(fitting, key=lambda plan: self._operations(plan, budget.frequencies))
+        return min(fitting, key=self._operations)
 
     def smallest(self, recomputed: frozenset[int] = frozenset()) -> MemoryPlan:
         """Return the plan that takes the least memory, among those in which at least these buckets are `recomputed`."""
@@ -180,11 +178,11 @@ class MemoryPlanner:
             self._recomputing[bucket] = pair._replace(gradient=with_recomputation(pair.gradient))
         return self._recomputing[bucket]
 
-    def _operations(self, plan: MemoryPlan, frequencies: Mapping[int, float]) -> float:
+    def _operations(self, plan: MemoryPlan) -> float:
         total = 0.0
-        for bucket, pair in plan.graphs.items():
+        for pair in plan.graphs.values():
             quantizing = 0 if plan.cache_weights else QUANTIZING_OPERATIONS * self._multiplied_weights(pair.gradient)
-            total += frequencies.get(bucket, 1) * (pair.gradient.operations + quantizing)
+            total += pair.gradient.operations + quantizing
         return total
 
     def _multiplied_weights(self, graph: Graph) -> int:

@@ -15,7 +15,6 @@ from hydra_node.models.buckets import (
     affordable_buckets,
     choose_buckets,
     fixed_shape_bucket,
-    frequencies,
     overhead_tokens,
     worthwhile_saving,
 )
@@ -59,7 +58,6 @@ def test_the_last_bucket_holds_even_a_very_rare_sample() -> None:
     lengths = Counter({10: 10**9, 501: 1})
     buckets = choose(lengths, share=0.5)
     assert [(bucket.length, bucket.rows) for bucket in buckets] == [(12, 1), (501, 1)]
-    assert frequencies(buckets, lengths, 0.5)[501] == 0
 
 
 def test_the_sponsors_micro_batch_replaces_the_limit_of_tokens() -> None:
