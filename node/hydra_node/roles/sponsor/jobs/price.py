@@ -45,7 +45,7 @@ class Quote(NamedTuple):
     """A job's checked terms, what a trainer needs for it, and its cost in wei.
 
     The `needs` hold with the fewest trainers, and the `seated_needs` with all seats taken. The `overhead` is what all
-    `validators` are expected to compute, as a share of what all trainers do.
+    validators are expected to compute, as a share of what all trainers do.
     """
 
     offer: Offer
@@ -54,7 +54,6 @@ class Quote(NamedTuple):
     seated_needs: ResourceEstimate
     trainer_pay: int
     opening_fee: int
-    validators: int
     overhead: float
 
     @property
@@ -132,7 +131,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
 
     check_training(client, offer, terms, samples)
     deterrence.check(spec, terms, currency)
-    return Quote(offer, terms, needs, seated_needs, pay, client.escrow.opening_fee(reward), market.validators, overhead)
+    return Quote(offer, terms, needs, seated_needs, pay, client.escrow.opening_fee(reward), overhead)
 
 
 def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: Listener) -> None:

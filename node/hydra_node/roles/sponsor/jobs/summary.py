@@ -19,7 +19,7 @@ from hydra_node.evaluation.validation_text import describe_baseline, warn_of_wea
 from hydra_node.events import Listener, Notice, Plan
 from hydra_node.models import phones
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, fully_seated, relay_seconds
+from hydra_node.protocol.jobs.estimate import ResourceEstimate, estimate, fully_seated
 from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
@@ -69,7 +69,7 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     lines |= _describe_swarm(plan, price.needs, price.seated_needs)
     lines |= _describe_terms(plan.spec, price, client.currency)
     if best_effort := describe_best_effort(plan.spec, client.deployment.chain_id):
-        lines |= {"audits": best_effort, "checking": "", "decline": ""}  # these assume a fixed amount of replays
+        lines |= {"audits": best_effort, "decline": ""}  # that warning assumes a fixed amount of replays
         if request.payment.audit_rate is not None:
             report(Notice("warning: on a hosted network, an audit rate has an effect only if it is 0 or 1"))
     if plan.is_hosted:  # credits are no cost, and the host's validator takes any fee
@@ -195,18 +195,10 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(memory)} per trainer",
     }
-    all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, spec.seats, relayed_share=1.0)))
-    if plan.crowd.links == "home" and all_relayed:
-        lines["relay"] = (
-            f"the time allows for relaying {RELAYED_SHARE:.0%} of the exchanges; "
-            f"if no trainers can connect directly, one relay needs {all_relayed} for them"
-        )
     if plan.tab_bytes:
         # Elsewhere, a tab needs somebody's gateway, so this is only a detail of the plan.
         label = "tabs" if plan.is_hosted and not plan.trainers else "browsers"
         lines[label] = phones.describe_tabs(spec, plan.samples_per_s, plan.tab_bytes)
-    if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
-        lines["hint"] = "for trainers on home links, `links='home'` needs a fraction of this traffic and disk"
     return lines
 
 
@@ -262,7 +254,6 @@ def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dic
     offer = price.offer
     return {
         "audits": describe_guarantee(spec, price.terms.stake, currency),
-        "checking": _describe_checking(spec, price),
         "decline": _warn_of_low_fee(spec, price),
         "cost": f"at most {currency.format(price.cost, 'up')}; what is not spent is refunded",
         "pay": f"{currency.format(price.trainer_pay, 'up')} for trainers "
@@ -273,15 +264,6 @@ def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dic
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
         "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }
-
-
-def _describe_checking(spec: TrainingSpec, price: Quote) -> str:
-    """Compare the validators' expected computation with their fee."""
-    fee_share = price.offer.validator_fee / price.trainer_pay
-    return (
-        f"{pluralize(price.validators, 'validator')} will compute about {price.overhead:.0%} as much as "
-        f"{pluralize(spec.min_trainers, 'trainer')}, for {fee_share:.0%} as much pay"
-    )
 
 
 def _warn_of_low_fee(spec: TrainingSpec, price: Quote) -> str:
