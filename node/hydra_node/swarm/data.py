@@ -55,7 +55,7 @@ class BatchSource:
         self._dataset: Any = loader.dataset
         self._sampler: Sampler | None = None
         self.micro_batch_size = micro_batch_size or loader.batch_size or 0
-        if isinstance(self._dataset, IterableDataset):
+        if isinstance(loader.dataset, IterableDataset):
             raise UnsupportedLoopError(
                 "the dataset is an IterableDataset, but each member reads only its own samples, by their positions",
                 remedy="pass a dataset with __getitem__ and __len__, such as list(dataset)",
@@ -69,15 +69,16 @@ class BatchSource:
             )
 
         workers = {name: getattr(loader, name) for name in _WORKER_OPTIONS}
+        size = len(cast(Sized, loader.dataset))
         if loader is not data or isinstance(sampler, RandomSampler):
-            self._sampler = Sampler(job.seed, len(cast(Sized, loader.dataset)))
+            self._sampler = Sampler(job.seed, size)
 
         # An epoch of a DataLoader ends with a short or dropped batch, so the rest of its last step has no samples.
         self._epoch_samples = 0
         if loader is data and not job.private_data:
-            self._epoch_samples = len(self._dataset)
+            self._epoch_samples = size
             if loader.drop_last:
-                self._epoch_samples -= len(self._dataset) % loader.batch_size
+                self._epoch_samples -= size % loader.batch_size
             if not self._epoch_samples:
                 raise UnsupportedLoopError("the DataLoader yields no batch")
         self._epoch_positions = math.ceil(self._epoch_samples / job.global_batch) * job.global_batch

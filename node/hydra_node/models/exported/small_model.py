@@ -115,7 +115,7 @@ def apply_layer(values: Any, weight: Any, bias: Any) -> Any:
     return values.reshape(len(values), -1) @ weight.T + bias
 
 
-class Model(NamedTuple):
+class Predictor(NamedTuple):
     """A model's `description`, with its columns, layers and classes, and the `arrays` of its weights."""
 
     description: dict[str, Any]

@@ -25,7 +25,7 @@ def copy_of(module: str) -> str:
 
 def usage_code() -> str:
     """Return Python code that defines `predict`, to be run in the exported folder. It is the same for every model."""
-    return f'# pip install pandas pillow safetensors{copy_of("small_model")}\n\npredict = Model.load(".").predict\n'
+    return f'# pip install pandas pillow safetensors{copy_of("small_model")}\n\npredict = Predictor.load(".").predict\n'
 
 
 def write_description(folder: Path, recipe: NetworkRecipe) -> None:

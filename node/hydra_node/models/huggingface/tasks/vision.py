@@ -73,4 +73,4 @@ class ImageClassification(Preprocessor):
 
     def _pixels(self, image: Image.Image) -> Any:
         pixels = self.processor(image, do_rescale=False, do_normalize=False)["pixel_values"][0]
-        return np.rint(np.asarray(pixels, np.float32)).clip(0, 255).astype(np.uint8)
+        return np.rint(np.asarray(pixels, np.float32)).clip(0, 255).astype(np.uint8, order="C")
