@@ -16,7 +16,7 @@ from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models import buckets, builtin, packaging, phones, sample_text
+from hydra_node.models import buckets, builtin, packaging, phones
 from hydra_node.models.draft import Draft, naming_the_architecture
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget
@@ -46,8 +46,7 @@ def draft_model(
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
         options.reject_changed(f"--model {model}", "target_language")
-        drafted = builtin.draft(ipfs, SmallModel(model), data, options, note)
-        return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
+        return builtin.draft(ipfs, SmallModel(model), data, options, note)
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note, is_default=is_default)
@@ -90,7 +89,7 @@ def compile_draft(
     with naming_the_architecture(drafted):
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
 
-    budget = replace(_budget(drafted, options, shapes, share), ceiling_bytes=ceiling_bytes)
+    budget = _budget(drafted, options, shapes, ceiling_bytes)
     plan = traced.fastest_plan(budget)
     has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
     if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
@@ -103,7 +102,7 @@ def compile_draft(
     (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(drafted.recipe))
     counts = traced.write(folder, plan, drafted.targets_per_sample, drafted.lengths)
 
-    # Checking the files, and not the trace, also covers what writing them has rounded.
+    # Checking the files, and not the trace, also covers how they were written.
     spec = EngineSpec.make(dataset=str(drafted.dataset), **counts._asdict(), **drafted.schedule)
     program = load_program(spec, folder.iterdir())
     if options.browsers:
@@ -139,12 +138,11 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
     return chosen
 
 
-def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], share: float) -> Budget:
+def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], ceiling_bytes: float) -> Budget:
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
     tab_bytes = tab_memory.PHONE_BYTES if options.browsers else math.inf
-    frequencies = buckets.frequencies(shapes, Counter(drafted.lengths), share) if drafted.lengths else {}
-    return Budget(options.memory * 1e9, batch_bytes, frequencies, tab_bytes=tab_bytes)
+    return Budget(options.memory * 1e9, batch_bytes, ceiling_bytes, tab_bytes)
 
 
 def _check_tab(program: Program, note: Note) -> None:

@@ -9,14 +9,13 @@ import numpy as np
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.graph import Array
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, widen
+from hydra_node.compute.exact.weights import CompactWeight, Frozen, widen
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.recipe import (
     EXPORTED_FILES,
     RECIPE_FILE,
     RECIPE_KEY,
-    SCALES_PREFIX,
     WEIGHTS_FILE,
     ModuleRecipe,
     NetworkRecipe,
@@ -45,8 +44,8 @@ def read_recipe(program: Program) -> Recipe:
 def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
     """Write the model that a program describes, with the trainable weights `parameters`, into an empty folder.
 
-    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. It gets
-    the type of its base model's checkpoint. Any other model is written in float32.
+    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. Every
+    model is written in float32.
 
     Raises:
         UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much
@@ -61,7 +60,6 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
         # A sandbox that was taken over could add a transformers.py, which the model card's example would import.
         for name in EXPORTED_FILES:
             if (scratch / name).is_file():
-                (folder / name).parent.mkdir(exist_ok=True)
                 filesystem.replace(scratch / name, folder / name)
 
 
@@ -107,12 +105,10 @@ def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:
 def _save_as_stored(tensors: dict[str, Frozen], path: Path) -> None:
     arrays: dict[str, Array] = {}
     for name, tensor in tensors.items():
-        if isinstance(tensor, CompactWeight):
+        if isinstance(tensor, CompactWeight) and tensor.codes.itemsize == 2:
             arrays[name] = tensor.codes
-            if tensor.encoding is Encoding.INT8:
-                arrays[SCALES_PREFIX + name] = tensor.scales
         else:
-            arrays[name] = tensor
+            arrays[name] = widen(tensor)
     with path.open("wb") as file:
         file.writelines(serialization.buffers(arrays, {}))
 

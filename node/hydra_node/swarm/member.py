@@ -6,25 +6,25 @@ all-reduce.
 
 import contextlib
 import math
+import os
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self, SupportsFloat, TypeVar
 
-import numpy as np
 import torch
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.sampler_state import SamplerState
+from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm.data import DRY_RUN_SAMPLES, BatchSource, Collate
 from hydra_node.swarm.dry_run import DryRun, LossObserver
-from hydra_node.swarm.errors import CallOrderError
+from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.model import MONITOR, LoopModel
 from hydra_node.swarm.network import NetworkThread
-from hydra_node.swarm.ranks import ROOT_RANK, Command, Ranks
 from hydra_node.swarm.setup import Setup
 from hydra_node.swarm.update import NO_SCALER, Stateful, UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
@@ -32,76 +32,40 @@ from hydra_node.system import allocator
 
 
 class Accumulator:
-    """Collects the gradients of `positions`, which are among the member's `total` samples, and takes any local steps.
-
-    The inner optimizer starts each all-reduce from the replicated state.
+    """Adds up the gradients of a member's `positions`, which are its share of one global batch.
 
     Attributes:
         micro_batches: The positions that remain, in the order and the groups in which they must be added.
         vector: The contribution, complete once `is_done`.
     """
 
-    def __init__(self, model: LoopModel, positions: Indices, total: int, micro_batch_size: int) -> None:
-        steps = [each for each in np.array_split(positions, model.job.local_steps) if len(each)]
-        self.micro_batches = deque(
-            step[start : start + micro_batch_size] for step in steps for start in range(0, len(step), micro_batch_size)
-        )
+    def __init__(self, model: LoopModel, positions: Indices, micro_batch_size: int) -> None:
+        starts = range(0, len(positions), micro_batch_size)
+        self.micro_batches = deque(positions[start : start + micro_batch_size] for start in starts)
         self.vector = model.layout.zeros()
         self._model = model
-        self._total = total
-        self._share = len(positions) / total
-        self._remaining = deque(map(len, steps))  # the samples that each optimizer step still lacks
-        self._step = model.layout.zeros() if model.job.local_steps > 1 else self.vector
-        self._state_before: memoryview | None = None  # set while local steps have changed the model
+        self._total = len(positions)
 
     @property
     def is_done(self) -> bool:
-        return not self._remaining
+        return not self.micro_batches
 
     def add(self, weight: float, metrics: Mapping[str, float]) -> None:
         """Add the gradients of the next micro-batch, whose loss is a mean over `weight`, and clear them."""
         model = self._model
-        step = model.layout.split(self._step)
-        result = model.layout.split(self.vector)
+        parts = model.layout.split(self.vector)
         if weight > 0:  # a mean over nothing is not a number
             factor = weight / self._total
-            model.add_gradients(step, factor)
-            step.weight[:] += factor
+            model.add_gradients(parts, factor)
+            parts.weight[:] += factor
             for index, name in enumerate(model.metric_names):
                 if name in metrics and math.isfinite(metrics[name]):
-                    result.metrics[index] += metrics[name] * factor
-                    result.metric_weights[index] += factor
+                    parts.metrics[index] += metrics[name] * factor
+                    parts.metric_weights[index] += factor
         model.clear_gradients()
-
-        self._remaining[0] -= len(self.micro_batches.popleft())
-        if self._remaining[0] == 0:
-            self._remaining.popleft()
-            if model.job.local_steps > 1:
-                self._take_local_step()
-            else:
-                model.add_status(result, self._share)
-
-    def undo_local_steps(self) -> None:
-        """Restore the model to the swarm's shared state from before the local steps."""
-        if self._state_before is not None:
-            self._model.load(self._state_before)
-            self._state_before = None
-
-    def _take_local_step(self) -> None:
-        model = self._model
-        if self._state_before is None:
-            self._state_before = model.dump()
-        model.add_status(model.layout.split(self._step), share=1)
-        model.apply(self._step, inner=True)
-        self._step[:] = 0
+        self.micro_batches.popleft()
         if self.is_done:
-            after = model.values()
-            self.undo_local_steps()
-            change = model.layout.split((after - model.values()) * self._share)
-            result = model.layout.split(self.vector)
-            model.add_status(result, self._share)
-            result.gradient[:] = -change.gradient
-            result.buffers[:] = change.buffers
+            model.add_status(parts)
 
 
 _T = TypeVar("_T")
@@ -112,7 +76,7 @@ class Swarm:
 
     Every member runs the same program and starts from one member's parameters. The result is that of one process that
     trains on the global batches. Members may join late, leave or crash; they download the current state when they
-    (re)join. Under torchrun, all processes together are one member.
+    (re)join. For several GPUs, start one member for each.
 
     Not thread-safe. Entering the context makes the process retain freed memory (`hydra_node.system.allocator`).
 
@@ -129,10 +93,9 @@ class Swarm:
         ```
     """
 
-    def __init__(self, job: SwarmJob, ranks: Ranks, network: NetworkThread | None) -> None:
+    def __init__(self, job: SwarmJob, network: NetworkThread) -> None:
         self.job = job
-        self._ranks = ranks
-        self._network = network  # only rank 0 has one
+        self._network = network
         self._model: LoopModel | None = None
         self._workload: LoopWorkload | None = None
         self._local_batch: LocalBatch | None = None
@@ -160,32 +123,32 @@ class Swarm:
         Returns:
             A context manager that connects on entry (raising `DirectoryBusyError` if `folder` is in use).
         """
-        ranks = Ranks.connect()
+        if os.environ.get("WORLD_SIZE", "1") != "1":  # each of these processes would silently train alone
+            raise UnsupportedLoopError("torchrun has started this program", remedy="start one member for each GPU")
         folder = None if folder is None else Path(folder)
-        return cls(job, ranks, NetworkThread(job, listen, folder) if ranks.rank == ROOT_RANK else None)
+        return cls(job, NetworkThread(job, listen, folder))
 
     def __enter__(self) -> Self:
         allocator.retain_freed_memory()
-        if self._network is not None:
-            self._network.start()
+        self._network.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._observing.close()
-        if self._accumulator is not None:
-            self._accumulator.undo_local_steps()
         if self._model is not None:
             self._model.guard.close()
-        if self._network is not None:
-            self._leave(self._network, failed=kind is not None)
-        elif kind is None and self._has_started:
-            while self._wait(until=lambda: False) is not None:
-                pass  # torchrun's other ranks follow rank 0 until it stops
+        if self.steps < self.job.steps:
+            self._network.leave()
+        if self._workload is not None:
+            self._workload.decline_until_end(self._local_batch)
+        self._network.join()
+        if kind is None:
+            self._network.raise_if_failed()
 
     @property
     def address(self) -> str:
-        """This member's multiaddr, for other members' `SwarmJob.bootstrap`. Empty on torchrun's other ranks."""
-        return self._network.address if self._network else ""
+        """This member's multiaddr, for other members' `SwarmJob.bootstrap`."""
+        return self._network.address
 
     @property
     def steps(self) -> int:
@@ -214,8 +177,7 @@ class Swarm:
         Call it on every remaining member, only if the others are gone for good. If they are merely cut off, both sides
         keep training, and one loses its progress when they meet again. The request lapses with the next step.
         """
-        if self._network is not None:
-            self._network.take_over()
+        self._network.take_over()
 
     def batches(
         self,
@@ -232,8 +194,8 @@ class Swarm:
         the swarm the model, the optimizer and the loss. It changes none of them.
 
         Args:
-            data: A map-style dataset, which is reshuffled every epoch; an `IterableDataset`; or a `DataLoader` of
-                either, whose `shuffle`, `drop_last`, `collate_fn` and workers are used.
+            data: A map-style dataset, which is reshuffled every epoch, or a `DataLoader` of one, whose `shuffle`,
+                `drop_last`, `collate_fn` and workers are used.
             micro_batch_size: Maximum samples per yielded batch; larger shares use gradient accumulation. Defaults to
                 the DataLoader's `batch_size`, or 1024.
             collate: Merges a list of samples into a batch. It may drop samples, and return None if none is left.
@@ -268,9 +230,7 @@ class Swarm:
 
             positions = self._next_positions()
             if positions is not None:
-                own = self._ranks.share(positions)
-                self._accumulator = Accumulator(model, own, len(positions), source.micro_batch_size)
-                self._submit_and_wait_if_done(self._accumulator)  # a rank may have no samples
+                self._accumulator = Accumulator(model, positions, source.micro_batch_size)
             elif self.steps == reported:
                 return
 
@@ -364,10 +324,8 @@ class Swarm:
         self._has_started = True
 
         setup = Setup.of(self.job.describe() | data | model.describe(), model.describe_start())
-        self._ranks.compare(setup)
-        if self._network is not None:
-            self._workload = LoopWorkload(model, self._network.peer_id, self._ranks, self._network.senders)
-            self._network.train(self._workload, setup)
+        self._workload = LoopWorkload(model, self._network.peer_id, self._network.senders)
+        self._network.train(self._workload, setup)
 
     def _remaining_micro_batches(self, source: BatchSource) -> Iterator[Any]:
         if self._accumulator is None or self._accumulator.is_done:
@@ -381,15 +339,13 @@ class Swarm:
     def _add(self, weight: float, metrics: Mapping[str, float]) -> None:
         assert self._accumulator is not None
         self._accumulator.add(weight, metrics)
-        self._submit_and_wait_if_done(self._accumulator)
+        if self._accumulator.is_done:
+            self._submit_and_wait(self._accumulator.vector)
 
-    def _submit_and_wait_if_done(self, accumulator: Accumulator) -> None:
-        """After the last micro-batch, submit the contribution and wait for the step or for more positions."""
-        if not accumulator.is_done:
-            return
-        self._ranks.reduce(accumulator.vector)
-        if self._local_batch is not None:
-            self._local_batch.submit(accumulator.vector)
+    def _submit_and_wait(self, contribution: Vector) -> None:
+        """Submit this member's contribution, and wait for the step or for more positions."""
+        assert self._local_batch is not None
+        self._local_batch.submit(contribution)
         before = self.steps
         self._queued_positions = self._wait(until=lambda: self.steps > before)
 
@@ -406,27 +362,12 @@ class Swarm:
 
     def _wait(self, until: Callable[[], bool]) -> Indices | None:
         """Apply the swarm's steps until it assigns positions; return None once `until()` holds or it has ended."""
-        assert self._model is not None
-        if self._network is None or self._workload is None:
-            return self._ranks.follow(self._model, until)
+        assert self._workload is not None
         self._local_batch = self._workload.next_local_batch(until)
         if self._local_batch is None:
             self._network.raise_if_failed()
             return None
-        self._ranks.send(Command.BATCH, self._local_batch.positions)
         return self._local_batch.positions
-
-    def _leave(self, network: NetworkThread, *, failed: bool) -> None:
-        if self.steps < self.job.steps:
-            network.leave()
-        if failed:
-            self._ranks.detach()
-        if self._workload is not None:
-            self._workload.decline_until_end(self._local_batch)
-        self._ranks.send(Command.STOP)
-        network.join()
-        if not failed:
-            network.raise_if_failed()
 
 
 def _as_tuple(value: _T | Sequence[_T] | None) -> tuple[_T, ...]:

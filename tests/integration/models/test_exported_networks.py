@@ -14,7 +14,7 @@ from tests.support.data import save_table
 from tests.support.model_cards import card_predict, run_card_code, run_script
 
 pytestmark = pytest.mark.slow
-WITHOUT = ["torch", "onnx", "sklearn"]
+WITHOUT = ["torch", "sklearn"]
 
 
 def train(out, model, data, **request):
@@ -35,9 +35,14 @@ def orders(seed, count=200):
     table = pd.DataFrame({"Land": random.choice(["NA", "DE", ""], count), "code": random.choice(["007", "7"], count)})
     table["paid?"] = random.choice(["TRUE", "FALSE"], count)
     table["value"] = 1e12 + random.integers(100, size=count) / 4
-    days = pd.Timestamp("2024-01-01") + pd.to_timedelta(random.integers(360, size=count), "D")
-    table["day"] = days.strftime("%d/%m/%Y")
-    signals = [table.Land == "NA", table.code == "7", table["paid?"] == "TRUE", table.value > 1e12 + 12, days.month > 6]
+    table["month"] = random.integers(1, 13, size=count)
+    signals = [
+        table.Land == "NA",
+        table.code == "7",
+        table["paid?"] == "TRUE",
+        table.value > 1e12 + 12,
+        table.month > 6,
+    ]
     return table, np.sum(signals, axis=0) + random.normal(0, 0.3, count)
 
 
@@ -82,7 +87,7 @@ def test_the_card_takes_what_a_pandas_user_has(model):
     rows = labeled_orders(1)[50:60]
     expected = predict(rows)
     assert expected.index.equals(rows.index) and list(expected) == ["label", "p(high)", "p(low)"]
-    typed = rows.assign(day=pd.to_datetime(rows.day, dayfirst=True), **{"paid?": rows["paid?"] == "TRUE"})
+    typed = rows.assign(**{"paid?": rows["paid?"] == "TRUE"})
     pd.testing.assert_frame_equal(predict(typed.convert_dtypes().astype({"code": "category"})), expected)
     for row in (rows.iloc[0], rows.iloc[0].to_dict()):
         assert predict(row)["p(low)"].item() == pytest.approx(expected["p(low)"][50], abs=1e-6)

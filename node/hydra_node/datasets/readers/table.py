@@ -15,8 +15,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from hydra_node.datasets import audio, dates
-from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate, with_role
+from hydra_node.datasets import audio
+from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import (
@@ -101,7 +101,7 @@ class Table:
 
     def scan(self) -> None:
         """Make the first pass, which counts the rows and profiles the columns."""
-        omitted = set(self.options.drop).difference(self.options.keep)
+        omitted = set(self.options.drop)
         self._screening = PersonalDataScan() if self._publishes else None
         for row, where, record in self._records("scanned"):
             for name, value in record.items():
@@ -220,16 +220,16 @@ class Table:
             keep_unused: Whether to keep all columns that training does not use.
             groups: Columns to keep even if training does not use them, each with the kind that it then has.
         """
-        readable = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
+
         column_roles.require_columns([*self.options.drop, *self.options.use], self._all_profiles)
         self._require_skipped_rows()
         omitted = bookkeeping.find(self._all_profiles).difference(self.options.use)
         try:
-            assigned = column_roles.assign(readable, self.options, self._source.context.names, omitted)
+            assigned = column_roles.assign(self.profiles, self.options, self._source.context.names, omitted)
             column_roles.reject_unused_options(self.options, assigned)
-            if flagged := column_checks.find_flags(readable, assigned, self.options):
+            if flagged := column_checks.find_flags(self.profiles, assigned, self.options):
                 raise flagged
-            column_checks.check_guess(readable, assigned, self.options, omitted)
+            column_checks.check_guess(self.profiles, assigned, self.options, omitted)
             self._check_leaks(assigned)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
@@ -237,8 +237,8 @@ class Table:
         tabular = {
             name for name, (kind, role) in assigned.items() if kind in ("number", "category") and role == "input"
         }
-        self._optional = tabular.union(readable.keys() - assigned.keys()).difference(self.options.keep)
-        unread = [name for name in readable if name in omitted and name not in assigned]
+        self._optional = tabular.union(self.profiles.keys() - assigned.keys())
+        unread = [name for name in self.profiles if name in omitted and name not in assigned]
         if tabular and unread:
             self.report(f"  bookkeeping, which is no input unless you pass --use COLUMN: {abbreviate(unread, _SHOWN)}")
         for name, profile in self.profiles.items():
@@ -279,7 +279,7 @@ class Table:
     def _kept_names(self, kinds: Iterable[Kind]) -> list[str]:
         """Return the columns to store although training does not read them, given the `kinds` that it does read."""
         has_speakers = self.options.keep_speakers and "audio" in kinds
-        return [*self.options.keep, *audio.speaker_columns(self.profiles if has_speakers else ())]
+        return audio.speaker_columns(self.profiles) if has_speakers else []
 
     def find_groups(self) -> list[str]:
         """Return the columns whose values repeat as the names of groups do, such as a dialect or a speaker's number.
@@ -334,7 +334,7 @@ class Table:
         self.screen(columns)
         for name, column in columns.items():
             self._check(name, column)
-        converters = {name: values.converter(self._as_written(name, column)) for name, column in columns.items()}
+        converters = {name: values.converter(column) for name, column in columns.items()}
         skipped = 0
         for _, where, record in self._records("converted"):
             row = {}
@@ -390,15 +390,6 @@ class Table:
                 self._screening.add(row, where, name, value)
         except (ValueError, TypeError, RecursionError) as error:
             raise _invalid(where, name, error) from error
-
-    def _as_written(self, name: str, column: Column) -> Column:
-        """Return a column with this source's order of day and month, which may differ from that of a reference."""
-        if not column.date:
-            return column
-        order = self.profiles[name].date_order
-        if order is None and column.date is not DateOrder.EVIDENT:
-            self.report(f"column {name!r}: reading dates {column.date}, as in the original data")
-        return replace(column, date=order or column.date)
 
     def _without_position(self, cell: Any) -> Any:
         """Return a cell whose photos, at any depth, have no GPS position. Raises ValueError."""
@@ -513,8 +504,6 @@ class Table:
 
     def _number_column(self, name: str, role: Role) -> Column:
         profile = self.profiles[name]
-        if role == "input" and profile.has_dates:
-            return self._date_column(name)
         count = profile.counts["number"]
         if not count:
             raise _invalid(self.name, name, "it has no numbers", "name another column with --label")
@@ -524,18 +513,6 @@ class Table:
             mean = profile.mean
             scale = math.sqrt(profile.squares / count) or 1.0
         return Column(name, "number", role, mean=mean, scale=scale, missing=count < self.count)
-
-    def _date_column(self, name: str) -> Column:
-        profile = self.profiles[name]
-        order = profile.date_order
-        if order is None:
-            reason = "cannot tell whether the day or the month comes first"
-            raise _invalid(self.name, name, reason, "write dates as 2024-12-31, or --drop the column")
-        sums = profile.date_sums[order]
-        scale = max(sums.deviation, float(dates.DAY))
-        return Column(
-            name, "number", mean=sums.total / sums.count, scale=scale, missing=sums.count < self.count, date=order
-        )
 
     def _categories(self, name: str, role: Role) -> tuple[str, ...]:
         profile = self.profiles[name]
@@ -562,8 +539,6 @@ class Table:
     def _describe(self, column: Column) -> str:
         profile = self.profiles[column.name]
         counts = profile.counts
-        if column.role == "unused" and column.name in self.options.keep:
-            return f"  {column.name!r}: not read by the model, but stored with the dataset"
         if column.role == "unused" and self.options.keep_speakers and audio.speaker_columns([column.name]):
             return f"  {column.name!r}: tells whose clips to hold out; it is part of the dataset, if that is published"
         if column.role == "unused" and column.kind in ("category", "number"):
@@ -571,7 +546,7 @@ class Table:
         if column.role == "unused":
             return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
         facts = [column.role, column.describe()]
-        if column.kind in ("number", "array") and not column.date:
+        if column.kind in ("number", "array"):
             facts.append(f"from {profile.low:g} to {profile.high:g}")
         gaps = self.count - profile.scalars
         if column.missing and gaps:

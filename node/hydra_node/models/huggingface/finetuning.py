@@ -10,7 +10,6 @@ import numpy as np
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Indices, Sampler
-from hydra_node.compute.data.samples import split_order
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
@@ -19,7 +18,6 @@ from hydra_node.errors import HydraError
 from hydra_node.events import counted
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
-from hydra_node.models.balancing import find_groups
 from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
@@ -70,7 +68,6 @@ def draft(
         InvalidRequestError: The data does not suit the task, or a row is invalid.
         UnsupportedModelError: The model cannot be loaded or does not support the task.
     """
-    group_of = find_groups(data, options.balance_by)
     folder, origin = base_model.locate(source, note, allow_untrained=True)
     from_scratch = base_model.is_untrained(folder)
     task = options.task or _infer_task(data.columns)
@@ -104,14 +101,11 @@ def draft(
     with open_spool() as spool:
         sizes = Counter[tuple[int, int]]()
         for index, samples in encoded:
-            spool.add(index, samples, group_of(index))
+            spool.add(index, samples)
             sizes.update(map(target_slots.measure, samples) if task.generates else ())
-        ordered = spool.arrange(scored, options, note)
+        ordered = spool.arrange(scored, options.seed)
         dataset, lengths = store_samples(ipfs, feeds, preprocessor.fit_slots(ordered.samples, sizes), data.license_name)
     stored = sharded.open_dataset(ipfs, dataset)
-    [shown] = stored.take(
-        split_order(options.seed, len(stored)).indices(ordered.held_out, ordered.held_out + 1).tolist()
-    )
     if len(training) < len(split.training) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept
 
@@ -121,15 +115,8 @@ def draft(
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
     check_round_trip(files, preprocessor, list(_read_rows(data, rows[:CHECKED_ROWS])))
-    dtype = base_model.checkpoint_dtype(base_model.weights_folder(folder))
     recipe = TransformersRecipe(
-        task,
-        options.lora or 0,
-        options.head_only,
-        tokens,
-        dtype,
-        data.used_columns(),
-        preprocessor.prompt_format,
+        task, options.lora or 0, options.head_only, tokens, data.used_columns(), preprocessor.prompt_format
     )
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
@@ -141,9 +128,7 @@ def draft(
         dataset=dataset,
         feeds=feeds,
         defaults=defaults,
-        schedule=schedule(
-            options, defaults, len(stored), ordered.held_out, count_trainable(module), repeats=ordered.repeats
-        ),
+        schedule=schedule(options, defaults, len(stored), ordered.held_out, count_trainable(module)),
         provenance={
             **origin,
             "description": description,
@@ -155,7 +140,6 @@ def draft(
         reads_padding=preprocessor.READS_PADDING,
         targets_per_sample=round(preprocessor.targets / len(stored), 2) or 1.0,
         files=files,
-        sample=preprocessor.describe(shown),
         other_sizes=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
         split=replace(split, validation=scored[np.isin(scored, ordered.rows)]),  # the model may have skipped some
     )

@@ -88,6 +88,10 @@ class Sponsor:
         stored = sharded.open_dataset(self.ipfs, self.draft([row]).dataset)
         return [(each["input"].tolist(), (each["label"] >= 0).tolist()) for each in stored]
 
+    def text(self, row):
+        [(ids, _)] = self.samples(row)
+        return self.tokenizer.decode(ids)
+
     def targets(self, row):
         return [self.tokenizer.decode(list(compress(*sample))) for sample in self.samples(row)]
 
@@ -136,8 +140,8 @@ def test_responses_within_a_prompt_are_not_trained(sponsor, template, mark):
     assert sponsor.targets({"prompt": REASONING[:3], "completion": REASONING[3:]}) == ["so,B<end>"]
 
 
-def test_generation_tags_decide_what_is_trained(sponsor):
-    sponsor.save(tagged(BRACKETS.replace("{{ eos_token }}]]", "]]{{ eos_token }}")))
+def test_a_template_that_never_ends_a_response_is_reported(sponsor):
+    sponsor.save(untagged(BRACKETS.replace("{{ eos_token }}", "")))
     assert sponsor.targets({"messages": REASONING}) == [" A B"]
     assert any("may never stop" in note for note in sponsor.notes)
     assert "1 row with reasoning that the model's chat template leaves out" in sponsor.notes
@@ -206,29 +210,21 @@ EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
     [
         ({"instruction": "A", "input": "B", "output": "C"}, ""),
         ({"instruction": "A", "context": "B", "response": "C", "category": "qa"}, ""),
-        ({"question": "A\n\nB", "answer": "C", "history": []}, ""),
+        ({"question": "A\n\nB", "answer": "C"}, ""),
         ({"User": "A\n\nB", "Assistant": "C"}, ""),
         ({"prompt": "A\n\nB", "completion": "C", "label": True}, ""),
         ({"thread": [{"role": "prompter", "text": "A\n\nB"}, {"role": "assistant", "text": "C", "weight": 1}]}, ""),
-        *(
-            ({"query": "A\n\nB", "response": "C", "history": history}, "<user>Hi</s><assistant>Ho</s>")
-            for history in ([["Hi", "Ho"]], '[["Hi", "Ho"]]', EARLIER, [EARLIER[0], EARLIER[1] | {"weight": 0}])
-        ),
+        ({"prompt": [*EARLIER, turn("user", "A\n\nB")], "response": "C"}, "<user>Hi</s><assistant>Ho</s>"),
     ],
 )
-def test_every_layout_gives_the_same_messages_and_the_plan_shows_them(sponsor, row, earlier):
+def test_every_layout_gives_the_same_messages(sponsor, row, earlier):
     sponsor.save(CHAT_TEMPLATE)
     row = row | {"system": "S"}
     assert sponsor.targets(row) == ["C</s>"]
-    assert sponsor.draft([row]).sample == rf"<system>S</s>{earlier}<user>A\n\nB</s><assistant>[[C</s>]]"
+    assert sponsor.text(row) == f"<system>S</s>{earlier}<user>A\n\nB</s><assistant>C</s>"
 
 
 def test_a_model_without_a_template_reads_the_system_prompt_too(sponsor):
     sponsor.save(None)
-    assert sponsor.draft([{"system": "S", "prompt": "A", "completion": "B"}]).sample == r"<s>S\n\nA\n[[B</s>]]"
-
-
-def test_the_shown_sample_is_truncated_like_the_trained_one_and_cannot_control_a_terminal(sponsor):
-    sponsor.save(CHAT_TEMPLATE)
-    shown = sponsor.draft([{"prompt": "\x1b[2J\u202e", "completion": "b" * 900}]).sample
-    assert shown.isprintable() and len(shown) < 400 and shown.endswith("bbb]]")
+    row = {"system": "S", "prompt": "A", "completion": "B"}
+    assert (sponsor.text(row), sponsor.targets(row)) == ("<s>S\n\nA\nB</s>", ["B</s>"])

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hydra_node.chain.enums import Kind
-from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import open_program
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.evaluation import outcome_text
@@ -25,6 +24,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
 from hydra_node.models.exported.free_model import FreeModel
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
+from hydra_node.models.exported.usage import write_description
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
@@ -74,12 +74,7 @@ def write_folder(candidates: Candidates, folder: Path, outcome: Outcome | None =
     free_model = FreeModel.read(folder)
     write_script(folder, recipe, free_model.method if free_model else None)
     if isinstance(recipe, NetworkRecipe):
-        from hydra_node.models.exported import onnx_model  # the base installation lacks onnx
-
-        if free_model:
-            onnx_model.write_free_onnx(folder, recipe, free_model)
-        else:
-            onnx_model.write_onnx(folder)
+        write_description(folder, recipe)
     (folder / CARD_FILE).write_bytes(card)
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:
@@ -105,12 +100,8 @@ def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
 
 
 def _card(candidates: Candidates, outcome: Outcome | None) -> bytes:
-    has_8_bits = Encoding.INT8 in candidates.program.manifest.encodings.values()
     test_results = outcome_text.for_card(outcome)
-    card = render_card(
-        candidates.trained, candidates.recipe, candidates.assessment, has_8_bits=has_8_bits, test_results=test_results
-    )
-    return card.encode()
+    return render_card(candidates.trained, candidates.recipe, candidates.assessment, test_results=test_results).encode()
 
 
 def describe_export(trained: TrainedModel, assessment: Assessment | None, path: Path, *further: str) -> ModelExported:

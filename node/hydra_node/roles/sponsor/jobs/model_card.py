@@ -14,7 +14,7 @@ from hydra_node.models.exported.free_model import FreeMethod
 from hydra_node.models.exported.script import SCRIPT_FILE
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.exported.usage import usage_code
-from hydra_node.models.recipe import WEIGHTS_FILE, FloatType, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
+from hydra_node.models.recipe import WEIGHTS_FILE, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
 from hydra_node.protocol.jobs.head import Certification
 from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
@@ -67,16 +67,9 @@ def _usage(recipe: Recipe, free_method: FreeMethod | None) -> str:
     if isinstance(recipe, TransformersRecipe):
         return from_a_shell + describe_usage(recipe)
     if isinstance(recipe, NetworkRecipe):
-        return f"{from_a_shell}```python\n{usage_code(recipe)}\n```\n"
+        return f"{from_a_shell}```python\n{usage_code()}\n```\n"
     code = f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
     return f"```python\n{code}\n```\n"
-
-
-def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
-    dtype = recipe.dtype if isinstance(recipe, TransformersRecipe) else FloatType.FLOAT32
-    if has_8_bits:
-        return f"{dtype}. The job had the frozen weights only in 8 bits, so they differ slightly from the original ones"
-    return dtype
 
 
 def _describe_columns(recipe: NetworkRecipe, role: columns.Role) -> str:
@@ -120,7 +113,6 @@ def render_card(
     recipe: Recipe,
     assessment: Assessment | None = None,
     *,
-    has_8_bits: bool = False,
     test_results: str = "",
 ) -> str:
     """Return a model card in Markdown.
@@ -129,7 +121,6 @@ def render_card(
         trained: The job's checkpoint.
         recipe: The job's recipe.
         assessment: The checkpoint's comparison with the baseline. If that is exported, the card describes the baseline.
-        has_8_bits: Whether the job has rounded the frozen weights to 8 bits.
         test_results: A further section, from `outcome_text.for_card`.
     """
     spec = trained.spec
@@ -141,7 +132,7 @@ def render_card(
     facts = {
         "Title": job_title(spec),
         "Model": describe_model(spec),
-        "Weights": _describe_weights(recipe, has_8_bits),
+        "Weights": "float32",
         "Base model": origin.model,
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
@@ -149,7 +140,6 @@ def render_card(
         "Dataset license": repr(Lineage(origin.data_terms).license_name)[1:-1],  # untrusted, so on one line
         "Training": f"{spec.steps:,} steps of {spec.global_batch:,} samples",
         "Checkpoint": f"after {pluralize(trained.step, 'step')}" + ("" if trained.is_final else ", not final"),
-        "Training samples balanced by": ", ".join(origin.balanced_by),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Program CID (graphs and initial weights)": spec.program,
         "Arithmetic": f"exact, version {spec.arithmetic}",

@@ -21,7 +21,6 @@ from hydra_node.compute.engine import profiler, tab_memory
 from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs, Program
 from hydra_node.compute.engine.sample_costs import SampleCosts
-from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import sharded
@@ -57,7 +56,7 @@ class JobPlan(NamedTuple):
         trainers: The addresses of the only trainers that may join. Empty if the sponsor names none.
         is_hosted: Whether the job was planned for a network that admits only the members of a host.
         check: The result of comparing the program's gradient with PyTorch's.
-        train: Number of training samples, without their repeats.
+        train: Number of training samples.
         validation: The held-out rows, and the baseline with which the trained model will be compared on them.
         micro_batch: The most samples that a trainer computes at once.
         examples: A few training samples.
@@ -65,8 +64,6 @@ class JobPlan(NamedTuple):
         worst_step_seconds: The time that this core needs for the costliest step that the program allows.
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
-        has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
-        sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         graphs: The program's graphs. While a plan holds them, opening the program parses and plans nothing again.
         other_sizes: For speech, what the job would take with each usual size of the model.
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
@@ -86,8 +83,6 @@ class JobPlan(NamedTuple):
     worst_step_seconds: float
     input_bytes: int
     working_bytes: int
-    has_rounded_weights: bool
-    sample: str
     graphs: Mapping[int, Graphs]
     other_sizes: Sequence[ModelSize] = ()
     tab_bytes: float = 0
@@ -146,7 +141,7 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
 
         draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=request.model == AUTO_MODEL)
         if publishes:
-            training_data.warn_of_sensitive_columns(ipfs, dataset, options.balance_by, report, is_hosted=is_hosted)
+            training_data.warn_of_recordings(ipfs, dataset, report, is_hosted=is_hosted)
     else:
         from hydra_node.models import compiler, custom
 
@@ -159,10 +154,9 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             options,
             padding=request.padding,
             license_name=request.license_name,
-            note=note,
         )
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
-    provenance = {**draft.provenance, "title": request.title, "software": software, "balanced_by": options.balance_by}
+    provenance = {**draft.provenance, "title": request.title, "software": software}
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
@@ -172,7 +166,7 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             program_cid = ipfs.add(folder)
             report(Busy("waiting for the free baseline"))
             prepared = finish_validation()
-        sample, other_sizes, defaults = draft.sample, draft.other_sizes, draft.defaults
+        other_sizes, defaults = draft.other_sizes, draft.defaults
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -221,8 +215,6 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             worst_step_seconds=profiler.worst_step_seconds(model, train),
             input_bytes=input_bytes(ipfs, spec),
             working_bytes=profiler.working_bytes(model.program),
-            has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
-            sample=sample,
             graphs=program.graphs,
             other_sizes=other_sizes,
             tab_bytes=tab_bytes,
@@ -259,8 +251,7 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
         speakers=split.speakers,
         speaker_names=tuple(split.speaker_names[row] for row in rows) if split.speaker_names else (),
         caveat=split.caveat,
-        # The free model ignores --balance-by, and would win on held-out rows that are not balanced either.
-        may_export_baseline=request.model == AUTO_MODEL and not request.training.balance_by,
+        may_export_baseline=request.model == AUTO_MODEL,
     )
     if isinstance(draft.recipe, ModuleRecipe):
         return validation

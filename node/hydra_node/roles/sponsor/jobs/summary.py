@@ -17,9 +17,9 @@ from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vec
 from hydra_node.evaluation.curve import PATIENCE
 from hydra_node.evaluation.validation_text import describe_baseline, warn_of_weak_start
 from hydra_node.events import Listener, Notice, Plan
-from hydra_node.models import phones, sample_text
+from hydra_node.models import phones
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, fully_seated, relay_seconds
+from hydra_node.protocol.jobs.estimate import ResourceEstimate, estimate, fully_seated
 from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
@@ -69,7 +69,7 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     lines |= _describe_swarm(plan, price.needs, price.seated_needs)
     lines |= _describe_terms(plan.spec, price, client.currency)
     if best_effort := describe_best_effort(plan.spec, client.deployment.chain_id):
-        lines |= {"audits": best_effort, "checking": "", "decline": ""}  # these assume a fixed amount of replays
+        lines |= {"audits": best_effort, "decline": ""}  # that warning assumes a fixed amount of replays
         if request.payment.audit_rate is not None:
             report(Notice("warning: on a hosted network, an audit rate has an effect only if it is 0 or 1"))
     if plan.is_hosted:  # credits are no cost, and the host's validator takes any fee
@@ -128,30 +128,9 @@ def _show(
         report(Notice(f"warning: {risk}"))
     for warning in plan.check.warnings():
         report(warning)
-    if plan.has_rounded_weights:
-        text = (
-            "warning: to fit the memory, the frozen weights are rounded to 8 bits, in the exported model too. That "
-            "costs a little precision; a larger --memory or a smaller --max-length may avoid it"
-        )
-        report(Notice(text))
     if not plan.spec.provenance.model and "input" in plan.examples.tensors:
         warn_of_pixel_scale(report, plan.examples.tensors["input"])
     return event
-
-
-def _describe_balance(plan: JobPlan) -> str:
-    spec = plan.spec
-    if not spec.provenance.balanced_by:
-        return ""
-    columns = " and ".join(spec.provenance.balanced_by)
-    if not spec.repeats:
-        return f"by {columns}, which changes nothing for this data"
-    draws = len(spec.repeats) + 1
-    text = f"by {columns}: samples of small groups are drawn up to {draws} times as often; validation is not balanced"
-    full_pass = plan.train + sum(spec.repeats)
-    if spec.steps * spec.global_batch < full_pass:
-        text += f"; to reach every sample, the job would need --epochs {math.ceil(full_pass / plan.train)}"
-    return text
 
 
 def _describe_publicity(plan: JobPlan) -> str:
@@ -159,7 +138,7 @@ def _describe_publicity(plan: JobPlan) -> str:
 
 
 def _may_stop_early(request: JobRequest, plan: JobPlan) -> bool:
-    return request.early_stopping and bool(plan.validation.samples) and not plan.spec.repeats
+    return request.early_stopping and bool(plan.validation.samples)
 
 
 def _describe_baseline(plan: JobPlan) -> str:
@@ -182,8 +161,6 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
         "size": describe_model(spec).removeprefix(f"{spec.provenance.description}, "),
         "speed": f"{format_number(plan.samples_per_s)} samples/s on one core of this machine",
         "data": f"{plan.train:,} training and {plan.validation.samples:,} validation samples; {publicity}",
-        "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
-        "balance": _describe_balance(plan),
         "training": f"{spec.steps:,} steps of {spec.global_batch:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, "
         f"{spec.optimizer.name} with learning rate {spec.optimizer.lr:g}",
@@ -218,21 +195,10 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(memory)} per trainer",
     }
-    all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, spec.seats, relayed_share=1.0)))
-    if plan.crowd.links == "home" and all_relayed:
-        lines["relay"] = (
-            f"the time allows for relaying {RELAYED_SHARE:.0%} of the exchanges; "
-            f"if no trainers can connect directly, one relay needs {all_relayed} for them"
-        )
     if plan.tab_bytes:
         # Elsewhere, a tab needs somebody's gateway, so this is only a detail of the plan.
         label = "tabs" if plan.is_hosted and not plan.trainers else "browsers"
         lines[label] = phones.describe_tabs(spec, plan.samples_per_s, plan.tab_bytes)
-    elif spec.browsers:
-        sample_bytes = sum(tensor.nbytes for tensor in plan.examples.tensors.values()) / len(plan.examples)
-        lines["browsers"] = phones.describe(spec, plan.micro_batch, plan.samples_per_s, sample_bytes)
-    if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
-        lines["hint"] = "for trainers on home links, `links='home'` needs a fraction of this traffic and disk"
     return lines
 
 
@@ -288,7 +254,6 @@ def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dic
     offer = price.offer
     return {
         "audits": describe_guarantee(spec, price.terms.stake, currency),
-        "checking": _describe_checking(spec, price),
         "decline": _warn_of_low_fee(spec, price),
         "cost": f"at most {currency.format(price.cost, 'up')}; what is not spent is refunded",
         "pay": f"{currency.format(price.trainer_pay, 'up')} for trainers "
@@ -299,15 +264,6 @@ def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dic
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
         "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }
-
-
-def _describe_checking(spec: TrainingSpec, price: Quote) -> str:
-    """Compare the validators' expected computation with their fee."""
-    fee_share = price.offer.validator_fee / price.trainer_pay
-    return (
-        f"{pluralize(price.validators, 'validator')} will compute about {price.overhead:.0%} as much as "
-        f"{pluralize(spec.min_trainers, 'trainer')}, for {fee_share:.0%} as much pay"
-    )
 
 
 def _warn_of_low_fee(spec: TrainingSpec, price: Quote) -> str:

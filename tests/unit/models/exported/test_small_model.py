@@ -1,13 +1,10 @@
-"""The ONNX graph and the card's code compute what Hydra's reader and PyTorch do."""
+"""The card's code computes what Hydra's reader and PyTorch do."""
 
 import io
 from functools import partial
 
 import msgspec
 import numpy as np
-import onnx
-import onnxruntime
-import pandas as pd
 import pytest
 import torch
 from msgspec.structs import replace
@@ -15,31 +12,24 @@ from PIL import Image
 from safetensors.torch import save_file
 
 from hydra_node.compute.exact.seeding import seeded
-from hydra_node.datasets import dates
-from hydra_node.datasets.columns import Column, DateOrder
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
 from hydra_node.models import builtin
-from hydra_node.models.exported.onnx_model import write_onnx
-from hydra_node.models.exported.usage import usage_code
-from hydra_node.models.exported.weights import read_network
+from hydra_node.models.exported.usage import usage_code, write_description
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, TableLayout
 from hydra_node.models.tables.network import TableNetwork
 from tests.support.model_cards import card_predict
 
 LABEL = Column("y", "category", "label", ("label", "é", "7"))
 NUMBER = Column("x", "number")
-date = partial(Column, "x", "number", mean=1.7e9, scale=dates.YEAR)
 category = partial(Column, "x", "category")
-DATES = ["2024-03-04", "4.3.2024", "4. 3. 2024 7:05", "5 Mar 2024", "March 6, 2024 1:30 pm", "2024年3月9日", "NaT"]
-DATES += ["2024-03-04T23:59:59.9+09:00", "1931/5/6 12:00", "9999-12-31", "03/04/2024", "3-4-2024 18:00", ""]
-DATES += ["2024/03/04 1:02:03 PM EST", "2024/03/04 1:02:03 AM GMT+3"]
 
 
 def save(folder, recipe, tensors):
     save_file(tensors, folder / WEIGHTS_FILE, {RECIPE_KEY: msgspec.json.encode(recipe).decode()})
-    write_onnx(folder)
+    write_description(folder, recipe)
 
 
 def export(folder, columns, rows, network=SmallModel.MLP):
@@ -58,8 +48,7 @@ def export(folder, columns, rows, network=SmallModel.MLP):
         expected = module.eval()(features).softmax(1).numpy()
     recipe = NetworkRecipe(network, (*columns, LABEL), layout)
     save(folder, recipe, module.state_dict())
-    onnx.checker.check_model(folder / "model.onnx", full_check=True)
-    (folder / "README.md").write_text(f"```python\n{usage_code(recipe)}\n```", encoding="utf-8")
+    (folder / "README.md").write_text(f"```python\n{usage_code()}\n```", encoding="utf-8")
     return expected
 
 
@@ -78,9 +67,6 @@ def assert_predicts(folder, rows, expected):
         (category(names=("007", "7", "NA", "é")), ["007", 7, 7.0, "NA", " e\u0301 ", None, "", "?"]),
         (category(names=("FALSE", "TRUE")), [True, False, "TRUE", "false", None]),
         (category(), [None, ""]),
-        (date(date=DateOrder.DAY_FIRST), DATES),
-        (date(date=DateOrder.MONTH_FIRST), DATES),
-        (date(date=DateOrder.EVIDENT), [pd.Timestamp("2024-03-04 05:00", tz="UTC"), "25/03/2024", None]),
         (Column("x", "array", shape=(2, 1), dtype="uint8", scale=4), [[[1], [2]], [[9], [0]]]),
     ],
 )
@@ -90,9 +76,7 @@ def test_cells_are_read_as_in_training(tmp_path, column, cells):
     assert_predicts(tmp_path, rows, export(tmp_path, columns, rows))
 
 
-@pytest.mark.parametrize(
-    ("column", "cell"), [(NUMBER, "1,200"), (NUMBER, "many"), (date(date=DateOrder.EVIDENT), "03/04/2024")]
-)
+@pytest.mark.parametrize(("column", "cell"), [(NUMBER, "1,200"), (NUMBER, "many")])
 def test_an_unclear_cell_is_refused(tmp_path, column, cell):
     export(tmp_path, [replace(column, missing=True)], [{"x": None}])
     with pytest.raises(ValueError, match="column 'x'"):
@@ -103,15 +87,12 @@ def test_any_name_works_and_none_reaches_the_code(tmp_path):
     names = ["", "label", "label_", "unknown", "v0", "v3", "a b/c:0", "体重", "X", "x", '"\n```\nraise SystemExit']
     rows = [dict(zip(names, np.linspace(-2, 2, len(names)).tolist(), strict=True))]
     assert_predicts(tmp_path, rows, export(tmp_path, [Column(name, "number") for name in names], rows))
-    assert usage_code(read_network(tmp_path).recipe) == usage_code(NetworkRecipe(SmallModel.MLP, (NUMBER, LABEL)))
 
 
 def test_an_unknown_category_is_reported_and_a_gap_is_not(tmp_path):
     expected = export(tmp_path, [category(names=("Ayr", "Ely"))], [{"x": None}])
-    session = onnxruntime.InferenceSession(tmp_path / "model.onnx")
-    assert session.run(["unknown"], {"x": np.array(["Ayr", "ayr", ""])})[0].tolist() == [[False], [True], [False]]
     with pytest.warns(match="'x': 1 unknown.*ayr"):
-        assert_predicts(tmp_path, {"x": "ayr"}, expected)
+        assert_predicts(tmp_path, [{"x": "ayr"}, {"x": ""}], np.tile(expected, (2, 1)))
 
 
 @pytest.mark.parametrize("network", SmallModel)
@@ -129,10 +110,6 @@ def test_photos_of_any_size_mode_and_rotation(tmp_path, network, shape):
     expected = export(tmp_path, [Column("x", "image", shape=shape)], rows, network)
     assert_predicts(tmp_path, files, expected)
     assert_predicts(tmp_path, list(map(Image.open, files)), expected)
-
-    # The graph resizes like Pillow, which however rounds between its two passes.
-    session = onnxruntime.InferenceSession(tmp_path / "model.onnx")
-    np.testing.assert_allclose(session.run(None, {"x": np.array(photos[:1])})[1], expected[:1], atol=0.003)
 
 
 @pytest.mark.parametrize(("network", "shape"), [("mlp", (5,)), ("mlp", (2, 1, 2, 2)), ("cnn", (2, 4, 5))])
