@@ -42,7 +42,7 @@ class Organizer:
         self.page.locator("header").get_by_role("link", name=name, exact=True).click()
 
     def press(self, name: str) -> None:
-        self.page.get_by_role("button", name=name).click(timeout=SLOW_MS)
+        self.page.get_by_role("button", name=name).and_(self.page.locator("button")).click(timeout=SLOW_MS)
 
     def sees(self, selector: str, text: str | re.Pattern[str]) -> Locator:
         """Wait until the element that a `selector` finds has a text, and return that element."""

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from hydra_node.cli.console.output import Output
-from hydra_node.roles.participant.membership import fetch_name
 from hydra_node.session.session import Session
 
 _HIDDEN = {
@@ -20,6 +19,8 @@ def plain_fields(session: Session, output: Output, fields: Mapping[str, Any]) ->
     """Return the fields to print. They stay as they are on a public chain, and in JSON."""
     if output.as_json or session.host_key is None:
         return dict(fields)
+    from hydra_node.roles.participant.membership import fetch_name  # imports web3, which --help should not wait for
+
     shown = {name: value for name, value in fields.items() if name not in _HIDDEN}
     for name in _ACCOUNTS & shown.keys():
         if isinstance(shown[name], str):
