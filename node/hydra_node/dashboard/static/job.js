@@ -2,7 +2,7 @@
 
 import { command } from "./api.js";
 import { campaignActions, campaignTiles, contributionTables } from "./collect.js";
-import { facts, h, nothing, panel, show, table, tile, update } from "./dom.js";
+import { at, facts, h, nothing, panel, show, table, tile, update } from "./dom.js";
 import { account, amount, count, isHosted, named, percent, phase } from "./format.js";
 import { outcome } from "./outcome.js";
 import { computersPanel, invitationPanel, volunteerButton, waitingPeople } from "./people.js";
@@ -18,6 +18,7 @@ export function clear() {
     place.replaceChildren();
     place.removeAttribute("data-key");
   }
+  delete at("job-page").dataset.stage;
   show("job-title", "Loading …");
 }
 
@@ -36,6 +37,8 @@ function trainingJob(page, tasks, group) {
   const model = tasks[`model-${number}`];
   const comparison = tasks[`compare-${number}`];
   const isTraining = page.is_open && progress.certified < progress.steps;
+  // The style sheet puts first whom the job waits for, then its curves, and in the end its result.
+  at("job-page").dataset.stage = isTraining ? (progress.certified === 0 ? "waiting" : "training") : "trained";
   const question = "Stop training? You keep the best model so far.";
   const stop = () => button("stop", "Stop training", () => command("cancel", { number }), { question, kind: "plain" });
   part("actions", isTraining, () => isHosted() && isTraining && h("p", { class: "buttons" }, stop()));
@@ -101,6 +104,7 @@ function groups(rows) {
 
 function summary(page) {
   const { sponsor, description, title, ended } = page;
+  const hasResult = isHosted() && page.ended_at > 0 && Boolean(page.assessment?.outcome); // which says it better
   const origin = [
     named(page),
     " · by ",
@@ -111,7 +115,7 @@ function summary(page) {
     h("p", { class: "lead" }, origin),
     title === null && nothing("No peer has provided the description yet."),
     ended && page.phase !== "settled" && facts(["ended because", ended]),
-    h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : paidOrCollected(page)),
+    !hasResult && h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : paidOrCollected(page)),
   ];
 }
 

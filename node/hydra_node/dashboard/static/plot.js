@@ -73,9 +73,9 @@ export function sparkline(name, points, steps) {
 
 /**
  * Create a figure with a table view. Each line has a `name`, a `color` number and [step, value] `points`.
- * One that `isLevel` is a constant to compare with.
+ * One that `isLevel` is a constant to compare with. The vertical axis ends at `most` at the latest.
  */
-export function linePlot({ id, title, lines: all, steps, format }) {
+export function linePlot({ id, title, lines: all, steps, format, most = Number.POSITIVE_INFINITY }) {
   const lines = all.filter((line) => line.points.length);
   if (!lines.length) return null;
   const data = uPlot.join(lines.map((line) => transposed(line.points)));
@@ -97,7 +97,10 @@ export function linePlot({ id, title, lines: all, steps, format }) {
   const chart = plot(label, data, {
     height: 180,
     axes: axes(format),
-    scales: { x: stepScale(steps) },
+    scales: {
+      x: stepScale(steps),
+      y: { range: (_, low, high) => uPlot.rangeNum(low, high, 0.1, true).map((end) => Math.min(end, most)) },
+    },
     series: [stepSeries(lastStep), ...series],
   });
   const stride = Math.ceil(data[0].length / TABLE_ROWS);

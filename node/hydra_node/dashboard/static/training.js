@@ -7,6 +7,7 @@ import { linePlot } from "./plot.js";
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 
+const FREE_MODEL = "The free model is a simple one, which Hydra fits in seconds without any training by your group.";
 const METRICS = {
   loss: { name: "loss", format: short },
   accuracy: { name: "accuracy", format: percent },
@@ -73,7 +74,14 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
   const warnings = caveats.map((each) => h("p", { class: "warning" }, `${capitalized(each)}.`));
   const details = h("details", { id: "all-scores" }, h("summary", {}, "All figures"), figures);
   return [
-    outcome(results, "Result", verdict, warnings, details),
+    outcome(
+      results,
+      "Result",
+      verdict,
+      results.reference === "the free model" && nothing(FREE_MODEL),
+      warnings,
+      details,
+    ),
     examples.length > 0 && panel("Examples", table("Examples", columns, examples)),
   ];
 }
@@ -91,8 +99,15 @@ export function curves({ curves: all, validation, progress: { steps } }) {
     return [...lines, { name: `baseline (${method})`, color: 3, points, isLevel: true }];
   };
   const figures = [
-    linePlot({ id: "loss-table", title: "Loss", steps, lines: losses, format: short }),
-    linePlot({ id: "accuracy-table", title: "Accuracy", steps, lines: besideBaseline("accuracy"), format: percent }),
+    linePlot({ id: "loss-table", title: "Loss (lower is better)", steps, lines: losses, format: short }),
+    linePlot({
+      id: "accuracy-table",
+      title: "Accuracy",
+      steps,
+      lines: besideBaseline("accuracy"),
+      format: percent,
+      most: 1,
+    }),
     linePlot({
       id: "error-table",
       title: "Root mean squared error",
