@@ -17,20 +17,22 @@ import argparse
 import asyncio
 import tempfile
 import time
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from playwright.sync_api import Browser, expect, sync_playwright
+import numpy as np
+from playwright.sync_api import Browser, sync_playwright
 
-from benchmarks.long_campaign import CASES, STALL_SECONDS, Case, hosting, join, open_campaign, record_all
+from benchmarks.long_campaign import CASES, Case, hosting, join, open_campaign
 from benchmarks.long_campaign import wait_for_checks as wait_for_validator
-from benchmarks.support import result
-from benchmarks.support.recording_phone import CLIPS_AT_ONCE
+from benchmarks.support import babble, result
+from benchmarks.support.recording_phone import CLIPS_AT_ONCE, RecordingPhone
 from benchmarks.support.result import Mode, Row
 from harness.browser_engine import Brand
+from hydra_node.hosting.network import HostedNetwork, PersonStatus
 
 REPETITIONS = 5
+ONLINE_PHONES = 10
 
 
 def time_view(browser: Browser, link: str, fragment: str, selector: str) -> float:
@@ -45,6 +47,21 @@ def time_view(browser: Browser, link: str, fragment: str, selector: str) -> floa
         return time.monotonic() - began
 
 
+async def record_the_rest(network: HostedNetwork, case: Case, clips_at_once: int) -> None:
+    """Let each person send the clips that the host lacks of them, so that an interrupted run can go on."""
+    online = asyncio.Semaphore(ONLINE_PHONES)
+
+    async def visit(person: PersonStatus) -> None:
+        random = np.random.default_rng([person.number, person.items])
+        record = partial(babble.speak, case.clip_seconds, random.uniform(90, 260), random)
+        phone = RecordingPhone(network.person_link(person.name), 1, record, clips_at_once)
+        async with online:
+            await phone.contribute(case.clips_per_person - person.items)
+            print(f"{person.name} has recorded", flush=True)
+
+    await asyncio.gather(*(visit(each) for each in network.people() if each.items < case.clips_per_person))
+
+
 def measure(case: Case, clips_at_once: int, folder: Path, chromium: str) -> list[Row]:
     """Fill a campaign in `folder` unless that is done, and time the views of it."""
     views = {
@@ -55,8 +72,8 @@ def measure(case: Case, clips_at_once: int, folder: Path, chromium: str) -> list
     with hosting(folder / "organizer") as (organizer, network):
         if not organizer.campaigns():
             campaign = open_campaign(organizer, case, folder)
-            phones = asyncio.run(join(campaign, case, network.invite(people=case.people).page_link))
-            asyncio.run(record_all([replace(each, clips_at_once=clips_at_once) for each in phones], case))
+            asyncio.run(join(campaign, case, network.invite(people=case.people).page_link))
+        asyncio.run(record_the_rest(network, case, clips_at_once))
         organizer.session.run(partial(wait_for_validator, organizer, 1))
         organizer.campaign(1).review()
         link = network.status().organizer_link
@@ -64,7 +81,7 @@ def measure(case: Case, clips_at_once: int, folder: Path, chromium: str) -> list
             page = browser.new_page()
             page.goto(link)
             page.goto(link.partition("#")[0] + "#job/1")
-            expect(page.locator("#job-summary")).to_contain_text(f"{case.clips:,}", timeout=1000 * STALL_SECONDS)
+            page.locator("#job-summary", has_text="Speech kept").wait_for()
             print(page.locator("#job-summary").inner_text())
             page.close()
             times = {

@@ -6,8 +6,8 @@ An action runs again from its start if the computer was switched off meanwhile, 
 import contextlib
 import io
 import runpy
-import shutil
 import sys
+import zipfile
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
@@ -239,7 +239,9 @@ class Predict(_OnOneJob, tag="predict"):
 def _archive(client: Client, folder: Path) -> None:
     """Write a folder to a zip file of the same name beside it."""
     client.session.report(Busy("packing the download"))
-    shutil.make_archive(str(folder), "zip", folder.parent, folder.name)
+    with zipfile.ZipFile(folder.with_suffix(".zip"), "w") as archive:  # weights and recordings do not compress
+        for path in sorted(folder.rglob("*")):
+            archive.write(path, path.relative_to(folder.parent))
 
 
 AnyAction = Collect | PlanJob | Train | LendComputer | ExportModel | ExportDataset | Compare | Predict

@@ -115,7 +115,7 @@ def _find_caveats(validation: Validation, trained: Sequence[Prediction], exporte
     """
     caveats = [validation.caveat] if validation.caveat else []
     if len(trained) < _FEW_ROWS:
-        caveats.append("so few held-out rows say little about the trained model; add rows, or pass --test")
+        caveats.append("so few held-out rows say little about the trained model; more data would help")
     baseline = validation.baseline
     if baseline and baseline.metric is Metric.ACCURACY:
         if (exported.low or 0) <= baseline.commonest_share:

@@ -157,6 +157,7 @@ def use_the_result(organizer: Organizer, microphone: Microphone) -> None:
     page = organizer.page
     page.locator("#record").wait_for(timeout=2 * SLOW_MS)
     organizer.sees("#job-outcome", "Character error of the untrained model")
+    organizer.sees("#job-outcome .slices", re.compile("Amani|Baraka|Chausiku"))
     heard = try_by_speaking(organizer, microphone, "Mama anasoma leo.")
     print(heard, page.locator("#job-outcome").inner_text())
     assert "leo" in heard.lower()

@@ -38,7 +38,8 @@ function trainingJob(page, tasks, group) {
   const comparison = tasks[`compare-${number}`];
   const isTraining = page.is_open && progress.certified < progress.steps;
   // The style sheet puts first whom the job waits for, then its curves, and in the end its result.
-  at("job-page").dataset.stage = isTraining ? (progress.certified === 0 ? "waiting" : "training") : "trained";
+  const stage = progress.certified === 0 ? "waiting" : "training";
+  at("job-page").dataset.stage = isTraining ? stage : "trained";
   const question = "Stop training? You keep the best model so far.";
   const stop = () => button("stop", "Stop training", () => command("cancel", { number }), { question, kind: "plain" });
   part("actions", isTraining, () => isHosted() && isTraining && h("p", { class: "buttons" }, stop()));

@@ -55,13 +55,16 @@ export function change(metric, { difference, verdict }) {
 
 function slices(results) {
   const { metric, reference, sections } = results;
+  const isSpeech = metric === "character error";
   const ends = sections
     .flatMap((section) => section.slices)
     .map(({ score, change }) => Math.max(score.high ?? score.value, change?.reference.value ?? 0));
   const axisEnd = metric === "accuracy" ? 1 : Math.max(Number.MIN_VALUE, ...ends);
   const titles = ["Rows", metric, "95% interval", ...(reference ? [reference, "Change"] : [])];
   return sections.map(({ kind, slices: rows, omitted }) => {
-    const heads = [HEADINGS[kind], ...titles].map((title) => h("th", { scope: "col" }, title));
+    const heads = [isSpeech && kind === "group" ? "Speaker or group" : HEADINGS[kind], ...titles].map((title) =>
+      h("th", { scope: "col" }, title),
+    );
     const body = rows.map((slice) => sliceRow(results, slice, axisEnd));
     return [
       h(

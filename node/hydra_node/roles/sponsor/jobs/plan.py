@@ -24,6 +24,7 @@ from hydra_node.compute.engine.sample_costs import SampleCosts
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import sharded
+from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.results import Validation
 from hydra_node.events import Busy, Listener, Planning
@@ -249,13 +250,16 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
         design_effect=design_effect(Counter(split.keys[split.validation].tolist())),
         share=request.training.validation_split,
         speakers=split.speakers,
-        speaker_names=tuple(split.speaker_names[row] for row in rows) if split.speaker_names else (),
         caveat=split.caveat,
         may_export_baseline=request.model == AUTO_MODEL,
     )
     if isinstance(draft.recipe, ModuleRecipe):
         return validation
     data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
+    names = [split.speaker_names[row] for row in rows] if split.speaker_names else []
+    if isinstance(data, sharded.CampaignDataset):  # the model's card gets published, like the dataset
+        names = [pseudonym(data.manifest.network, name) for name in names]
+    validation = msgspec.structs.replace(validation, speaker_names=tuple(names))
     fitted = fit_baseline(data, draft, draft.recipe)
     if fitted is None:
         return validation
