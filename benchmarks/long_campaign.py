@@ -64,7 +64,6 @@ from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 
-PASSWORD = "the organizer's password"
 ONLINE_PHONES = 30
 SAMPLE_SECONDS = 1.0
 STALL_SECONDS = 1800.0
@@ -137,7 +136,7 @@ def cpu_seconds(root: psutil.Process) -> float:
 @contextlib.contextmanager
 def hosting(home: Path) -> Iterator[tuple[Client, HostedNetwork]]:
     """Yield the organizer's client and its running network, and stop all of their processes afterward."""
-    organizer = Client(Config(home=home), password=PASSWORD)
+    organizer = Client(Config.load(home=home))
     network = HostedNetwork(organizer)
     with contextlib.ExitStack() as stack:
         stack.callback(network.stop)
@@ -227,7 +226,7 @@ async def fetch_scores(organizer: Client, campaign: int, _report: Listener) -> S
 def count_dataset(home: Path, campaign: int) -> int:
     """Fetch a campaign's dataset with the organizer's command, so that its memory counts, and return its items."""
     command = [sys.executable, "-m", "hydra_node", "job", "wait", str(campaign), "--yes", "--json"]
-    environment = os.environ | {"HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
+    environment = os.environ | {"HYDRA_HOME": str(home)}
     events = finish(supervisor.start("the organizer's command", command, home / "wait.log", environment=environment))
     return int(events[Topic.DATASET_BUILT]["items"])
 
