@@ -13,6 +13,7 @@ from typing import Annotated, Any, ClassVar
 
 import msgspec
 
+from hydra_node.chain.bindings.events import Revoked
 from hydra_node.client.client import Client
 from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 from hydra_node.errors import HydraError
@@ -34,6 +35,7 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
     Attributes:
         needs_host: Whether the action would spend money on a public chain, and is therefore refused there.
         request_id: A random name for this one request, so that a repetition finds the job that it has opened.
+            `Train` has the name of its plan, and thereby that plan's data.
     """
 
     needs_host: ClassVar[bool] = True
@@ -43,6 +45,11 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
     def task_name(self) -> str:
         """The name of the action's task. A later action with the same name replaces this one."""
         return str(self.__struct_config__.tag)
+
+    @property
+    def copied_campaign(self) -> int | None:
+        """The campaign whose items the action's result offers as they once were, if there is one."""
+        return None
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         """Do the work in a task's `folder`, and return the result as JSON values. Raises HydraError."""
@@ -121,13 +128,17 @@ class PlanJob(PageAction, tag="plan"):
     def task_name(self) -> str:
         return "train"  # shared with `Train`, which thereby finds the uploaded file
 
+    @property
+    def copied_campaign(self) -> int | None:
+        return None if isinstance(self, Train) else self.campaign
+
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         return {"plan": msgspec.to_builtins(client.plan_job(self._request(client, folder, AUTO_MODEL, None)))}
 
     def _request(self, client: Client, folder: Path, model: str, epochs: float | None) -> JobRequest:
         data = _uploaded(folder, "data")
         if self.campaign:
-            # An open campaign grows. With its later items, a repetition would be another request, and a second job.
+            # An open campaign grows. With its later items, a job would differ from its plan, and from a repetition.
             snapshot = folder / f"dataset-{self.request_id}"
             if not snapshot.exists():
                 filesystem.write_private(snapshot, client.dataset(f"campaign:{self.campaign}").cid.encode())
@@ -160,7 +171,7 @@ class LendComputer(PageAction, tag="volunteer"):
 
 
 class _OnOneJob(PageAction):
-    """An action on the job or campaign with this `number`, which costs nothing on any network."""
+    """An action on the job or campaign with this `number`."""
 
     needs_host = False
     number: Number
@@ -197,12 +208,22 @@ class ExportModel(_OnOneJob, tag="model"):
 class ExportDataset(_OnOneJob, tag="dataset"):
     """Save what a campaign's review keeps as a zip file."""
 
+    needs_host = True  # waiting for a campaign's dataset also advances the campaign, and collects its refund
+
+    @property
+    def copied_campaign(self) -> int | None:
+        return self.number
+
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        filesystem.remove(folder / OUTPUT)  # if this run fails, nothing would notice later withdrawals from that
+        history = client.session.reader.history
+        history.refresh()
+        withdrawals = len(history.find(Revoked, job_id=self.number))  # first, so that none is missed
         out = folder / DRAFT / f"hydra-dataset-{self.number}"
         count = client.dataset(f"campaign:{self.number}").export(out)
         _archive(client, out)
         filesystem.remove(out)
-        return {"items": count}
+        return {"items": count, "withdrawals": withdrawals}
 
 
 class Compare(_OnOneJob, tag="compare"):

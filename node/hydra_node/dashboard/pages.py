@@ -1,6 +1,6 @@
 """The JSON of the dashboard's pages. Amounts end in `_wei`, and are strings: JavaScript would round them."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Any
 
@@ -35,15 +35,21 @@ _TRAINER_FIELDS = ("wallet", "state", "detail", "limits", "disk_limit", "message
 
 
 def overview(view: ChainView) -> dict[str, Any]:
-    """Return the latest jobs and campaigns, newest first, and also older jobs that local wallets sponsor."""
-    jobs = sorted(view.projection.trainings, reverse=True)
-    own = [number for number in jobs[MAX_JOBS:] if view.projection.jobs[number].sponsor in view.wallets]
-    campaigns = sorted(view.projection.campaigns, reverse=True)[:MAX_CAMPAIGNS]
+    """Return the latest jobs and campaigns, newest first, and also older ones that local wallets sponsor."""
+    jobs = _latest(view, view.projection.trainings, MAX_JOBS)
+    campaigns = _latest(view, view.projection.campaigns, MAX_CAMPAIGNS)
     return {
-        "jobs": [_status(view, number) | training.row(view, number) for number in jobs[:MAX_JOBS] + own[:MAX_JOBS]],
+        "jobs": [_status(view, number) | training.row(view, number) for number in jobs],
         "scored_jobs": training.scored_jobs(view),
         "campaigns": [_status(view, number) | _campaign_row(view, number) for number in campaigns],
     }
+
+
+def _latest(view: ChainView, numbers: Iterable[int], count: int) -> list[int]:
+    """Return the `count` latest numbers, and as many older own ones, which other sponsors so cannot crowd out."""
+    ordered = sorted(numbers, reverse=True)
+    own = [number for number in ordered[count:] if view.projection.jobs[number].sponsor in view.wallets]
+    return ordered[:count] + own[:count]
 
 
 def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
@@ -101,6 +107,7 @@ def _status(view: ChainView, number: int) -> dict[str, Any]:
         "phase": phase.label,
         "until": phase.until,
         "sponsor": {"name": sponsor, "account": job.sponsor},
+        "is_own": job.sponsor in view.wallets,
         "reward_wei": str(job.reward),
         "ended": printable(end_reason(view.history, number)[:300]) if job.ended_at else "",
         "ended_at": job.ended_at,

@@ -42,11 +42,15 @@ class _Selection(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class ReviewDesk:
-    """Serves the campaigns whose sponsor is among the local `wallets`. `names` says who is behind each address."""
+    """Serves the campaigns whose sponsor is among the local `wallets`. `names` says who is behind each address.
+
+    `on_change` is called with a campaign's number after each decision about it. It may block.
+    """
 
     ledger: ReviewStore
     wallets: Callable[[], Container[str]]
     names: Callable[[], Mapping[str, str]]
+    on_change: Callable[[int], None] = lambda _campaign: None
 
     def routes(self) -> list[web.RouteDef]:
         path = "/jobs/{job:[0-9]{1,18}}/review"
@@ -68,6 +72,7 @@ class ReviewDesk:
         except (msgspec.DecodeError, RecursionError) as error:
             raise HydraError(f"invalid decision: {error}") from None
         await asyncio.to_thread(_apply, review, change)
+        await asyncio.to_thread(self.on_change, int(request.match_info["job"]))
         return web.json_response({})
 
     def _authorize(self, request: web.Request) -> Delivery:

@@ -61,12 +61,16 @@ class Dashboard(WebServer):
             web.get("/downloads/{task}/{ticket}", self._download),
             *reviews.routes(),
         ]
-        super().__init__(_STATIC, _HEADERS, routes, self._require_key)
+        super().__init__(_STATIC, _HEADERS, routes, self._require_key, identify=self._identify_caller)
+
+    def _identify_caller(self, request: web.Request) -> str:
+        """Name whoever shows the key. Another user's flood comes from the same address, and must not displace them."""
+        shown = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ").encode(errors="replace")
+        return "user" if hmac.compare_digest(shown, self._key) else ""
 
     @web.middleware
     async def _require_key(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        shown = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ").encode(errors="replace")
-        if request.path == "/" or request.path.startswith(_PATHS_WITHOUT_KEY) or hmac.compare_digest(shown, self._key):
+        if request.path == "/" or request.path.startswith(_PATHS_WITHOUT_KEY) or self._identify_caller(request):
             return await handler(request)
         raise web.HTTPUnauthorized(text="This link is incomplete, or out of date.")
 

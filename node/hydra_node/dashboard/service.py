@@ -5,15 +5,15 @@ import contextlib
 import logging
 import secrets
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import NoReturn
 
+from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import ExportModel, LendComputer
+from hydra_node.dashboard.actions import ExportDataset, ExportModel, LendComputer
 from hydra_node.dashboard.group import is_volunteering
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
@@ -56,7 +56,8 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
     chain = session.connect(signing=False, daemon=True)
     chain.history.refresh()
     # A host that restores a backup gives the later numbers to other jobs, which must not get these jobs' models.
-    restores = [each.lost_hash[-8:] for each in chain.history.rollbacks[-1:]]
+    rollbacks = chain.history.rollbacks
+    restores = [each.lost_hash[-8:] for each in rollbacks[-1:]]
     folder = filesystem.private_directory(home / "dashboard" / "-".join([network_name(chain), *restores]))
     tls: ssl.SSLContext | None = None
     if not ip_address(address).is_loopback:
@@ -67,33 +68,46 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             host = await stack.enter_async_context(WalletNode(session).guest(chain))
             chain.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
             watcher = stack.enter_context(contextlib.closing(Watcher(chain, host.ipfs, wallets, home)))
-            runner = stack.enter_context(contextlib.closing(TaskRunner(folder, session.config.environment())))
-            reviews = ReviewDesk(ReviewStore.of(home, chain), wallets, watcher.names)
+            runner = TaskRunner(folder, session.config.environment())
+            stack.enter_context(runner.running())
+            reviews = ReviewDesk(ReviewStore.of(home, chain), wallets, watcher.names, runner.expire)
             server = Dashboard(client, watcher, runner, reviews, key)
             async with server.running(address, port, tls) as chosen:
                 url = f"{link(address, chosen, secure=tls is not None)}#key={key}"
                 report(DashboardStarted(f"press Ctrl-C to stop; the dashboard is at {url}", url))
-                await _keep_tasks_going(runner, watcher, client)
+                await _keep_tasks_going(runner, watcher, client, until=lambda: chain.history.rollbacks != rollbacks)
+                raise HydraError("the host has restored a backup", remedy="start the dashboard again")
 
     return session.start(serve, daemon=chain)
 
 
-async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher, client: Client) -> NoReturn:
+async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher, client: Client, until: Callable[[], bool]) -> None:
     """Resume interrupted tasks, and export each job that the page has started, whether or not the page is open."""
     # If the page has lent this computer, a restart must not leave a job waiting for it all night.
     lending = SavedTask(runner.folder / LendComputer().task_name)
     if lending.is_done:
         runner.start(LendComputer())
-    while True:
+    while not until():
         try:
             runner.resume_interrupted()
             if lending.is_done and not await asyncio.to_thread(is_volunteering, client):  # its owner has ended that
                 runner.delete(lending)
+            await asyncio.to_thread(_expire_withdrawn, runner, watcher)
             for export in await asyncio.to_thread(_due_exports, runner, watcher):
                 runner.start(export)
         except (HydraError, OSError) as error:
             _log.warning("the dashboard's tasks are delayed: %s", error)
         await asyncio.sleep(TASK_CHECK_SECONDS)
+
+
+def _expire_withdrawn(runner: TaskRunner, watcher: Watcher) -> None:
+    """Delete each download of a dataset from which somebody has withdrawn since it was prepared."""
+    for _, action, status in runner.tasks().values():
+        if isinstance(action, ExportDataset) and status.state is TaskState.DONE:
+            with watcher.looking(overview=True) as view:
+                withdrawals = len(view.history.find(Revoked, job_id=action.number))
+            if withdrawals > status.result.get("withdrawals", 0):
+                runner.expire(action.number)
 
 
 def _due_exports(runner: TaskRunner, watcher: Watcher) -> list[ExportModel]:

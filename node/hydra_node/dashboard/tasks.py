@@ -5,19 +5,21 @@ only writer of the status while it lives. A task that is running without a live 
 new worker. Being a process, a worker can be canceled at any point, and returns all of its memory when it is done.
 """
 
+import contextlib
 import os
 import secrets
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from pathlib import Path
 from typing import Any
 
 import msgspec
+from filelock import FileLock, Timeout
 
-from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction
+from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction, Train
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.system import filesystem, supervisor
@@ -76,14 +78,19 @@ class SavedTask:
         status = self.status()
         return status is not None and status.state is TaskState.DONE
 
-    def save(self, action: PageAction, state: TaskState = TaskState.RUNNING) -> None:
+    def save(self, action: PageAction, state: TaskState = TaskState.RUNNING, error: str = "") -> None:
         """Replace the task's action by a new request. Its uploads and any earlier output stay."""
         filesystem.remove(self.folder / "status.json")  # after a crash, it would describe the new action
-        save_record(self.folder / "action.json", msgspec.structs.replace(action, request_id=secrets.token_hex(8)))
-        self.save_status(TaskStatus(state=state))
+        save_record(self.folder / "action.json", action)
+        self.save_status(TaskStatus(state=state, error=error))
 
     def save_status(self, status: TaskStatus) -> None:
         save_record(self.folder / "status.json", status)
+
+    def has_plan(self, request_id: str) -> bool:
+        """Return whether the task's result is a plan that the request with this ID has made."""
+        action, status = self.action(), self.status()
+        return bool(action and status and action.request_id == request_id and "plan" in status.result)
 
     def archive(self) -> Path | None:
         """Return the zip file that the task has prepared for download, if there is one."""
@@ -103,13 +110,37 @@ class SavedTask:
 class TaskRunner:
     """Starts and stops the workers of the tasks in `folder`. `settings` are the variables that configure their client.
 
-    Call it only from the event loop's thread: on Linux, a worker ends with the thread that has started it.
+    Start workers only from the event loop's thread: on Linux, a worker ends with the thread that has started it.
     """
 
     folder: Path
     settings: Mapping[str, str]
     _attempts: Counter[SavedTask] = field(default_factory=Counter, init=False)
     _workers: dict[SavedTask, supervisor.Child] = field(default_factory=dict, init=False)
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Own the folder for the duration of the context. Then stop the workers, whose tasks go on in the next run.
+
+        Raises:
+            HydraError: Another dashboard owns the folder. Each would give the same task a worker.
+        """
+        try:
+            held = FileLock(self.folder / "lock").acquire(timeout=0)
+        except Timeout:
+            remedy = "use that one, or stop it; on a host, its link comes from: hydra-node host start"
+            raise HydraError("a dashboard for this network already runs in this home", remedy=remedy) from None
+        with held:
+            # A crash can leave half an upload, or half a task that the page neither shows nor can replace.
+            whole = self.tasks()
+            for each in list(self.folder.iterdir()):
+                if each.is_dir() and each.name not in whole:
+                    self.delete(SavedTask(each))
+            try:
+                yield
+            finally:
+                for worker in self._workers.values():
+                    worker.stop()
 
     def tasks(self) -> dict[str, tuple[SavedTask, PageAction, TaskStatus]]:
         """Return each task with its action and its status, by name."""
@@ -129,13 +160,18 @@ class TaskRunner:
             uploads: A folder of files that becomes the task's. Without it, the task keeps the files that it has.
 
         Raises:
-            HydraError: The last action of this kind is still running.
+            HydraError: The last action of this kind is still running, or a job's plan is not the current one.
         """
         task = SavedTask(filesystem.private_directory(self.folder / action.task_name))
         status = task.status()
         if status and status.state is TaskState.RUNNING:
             raise HydraError("this is already under way", remedy="wait for it, or cancel it")
+        if not isinstance(action, Train):
+            action = msgspec.structs.replace(action, request_id=secrets.token_hex(8))
+        elif not task.has_plan(action.request_id):  # a second tab would open a second job, or one on other data
+            raise HydraError("this plan has been started or replaced meanwhile", remedy="make a new one")
         if uploads:
+            filesystem.remove(task.folder / "status.json")  # after a crash, its plan would stand for the new files
             filesystem.remove(task.folder / FILES)
             filesystem.replace(uploads, task.folder / FILES)
         task.save(action)
@@ -163,10 +199,13 @@ class TaskRunner:
         supervisor.stop(task.worker_file)
         filesystem.remove(task.folder)
 
-    def close(self) -> None:
-        """Stop the workers. Their tasks go on when the dashboard next runs."""
-        for worker in self._workers.values():
-            worker.stop()
+    def expire(self, campaign: int) -> None:
+        """Let a campaign's plan and its download fail, because they hold items that it no longer keeps. Blocking."""
+        for task, action, status in self.tasks().values():
+            if action.copied_campaign == campaign and status.state is not TaskState.FAILED:
+                self.delete(task)
+                error = "the data has changed through a review or a withdrawal, so do this again"
+                task.save(action, TaskState.FAILED, error)
 
     def _start_worker(self, task: SavedTask) -> None:
         self._attempts[task] += 1

@@ -1,6 +1,7 @@
 """The process that does one of the dashboard's tasks: `python -m hydra_node.dashboard.worker FOLDER`."""
 
 import os
+import signal
 import sys
 import threading
 from dataclasses import dataclass, field
@@ -11,7 +12,7 @@ from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, ExportModel, Trai
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Event, Note, Notice, Planning, Topic
-from hydra_node.system import extras, filesystem, logs
+from hydra_node.system import extras, filesystem, logs, processes
 
 MAX_NOTES = 40
 MAX_TEXT_LENGTH = 2000
@@ -74,4 +75,5 @@ def run(task: SavedTask) -> None:
 
 if __name__ == "__main__":
     logs.configure("warning", sys.stderr)
+    processes.on_stop_request(signal.default_int_handler)  # so that temporary copies of the data are deleted
     run(SavedTask(Path(sys.argv[1])))

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from hydra_node.chain.rpc.greeting import Refusal
 from hydra_node.errors import HydraError
+from hydra_node.gateway.people.book import fold_name
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.system.filesystem import read_shared, write_private
 
@@ -25,7 +26,7 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
     """One wallet that the host has admitted.
 
     Attributes:
-        name: Unique in the network.
+        name: Unique in the network, also without its case and its invisible characters.
         key: The public key that admits the wallet's machines.
         account: The wallet's address on this network.
         welcome_wei: The credits with which it starts.
@@ -152,7 +153,7 @@ class MemberBook(msgspec.Struct, frozen=True):
         if len(self.current) >= MAX_MEMBERS - 1:  # one key is the operator's
             return Refusal.FULL
         member = GroupMember(
-            name=_unique(name, {*HostService, *(each.name.casefold() for each in others)}),
+            name=_unique(name, {*HostService, *(fold_name(each.name) for each in others)}),
             key=key,
             account=account,
             welcome_wei=invitation.welcome_wei,
@@ -202,4 +203,4 @@ class MemberBook(msgspec.Struct, frozen=True):
 
 def _unique(name: str, taken: set[str]) -> str:
     candidates = (name if count == 1 else f"{name}-{count}" for count in range(1, len(taken) + 2))
-    return next(each for each in candidates if each.casefold() not in taken)
+    return next(each for each in candidates if fold_name(each) not in taken)

@@ -61,3 +61,14 @@ def test_the_worst_class_is_shown(page: Page, metric: Metric, scheme: str, cells
         page.set_viewport_size({"width": width, "height": 800})
         page.screenshot(path=SCREENSHOTS / f"outcome-{width}-{scheme}.png", full_page=True)
         assert accessibility_issues(page) == []
+
+
+def test_a_link_with_a_false_key_does_not_lock_the_user_out(page: Page) -> None:
+    origin = page.url.partition("#")[0]
+    tab = page.context.browser.new_page()
+    tab.goto(f"{origin}#key={KEY}")
+    tab.locator("#campaigns table").wait_for()
+    tab.goto(f"{origin}#key=from-another-site")
+    tab.locator("#disconnected").wait_for()
+    tab.reload()
+    tab.locator("#campaigns table").wait_for()

@@ -96,7 +96,9 @@ async def test_a_ticket_opens_one_download_and_nothing_else(fetch: Fetch, tmp_pa
 
 
 async def test_nothing_is_spent_on_a_public_chain(fetch: Fetch, tmp_path: Path) -> None:
-    for action in ({"action": "train"}, {"action": "volunteer"}, {"action": "collect", "license": "", "consent": ""}):
+    collect = {"action": "collect", "license": "", "consent": ""}
+    dataset = {"action": "dataset", "number": 1}  # which would advance the campaign and collect its refund
+    for action in ({"action": "train"}, {"action": "volunteer"}, collect, dataset):
         body = f'--b\r\nContent-Disposition: form-data; name="action"\r\n\r\n{json.dumps(action)}\r\n--b--\r\n'
         form = WITH_KEY | {"Content-Type": "multipart/form-data; boundary=b"}
         status, _, text = await fetch("POST", "/tasks", form, body)

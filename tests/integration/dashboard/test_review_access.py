@@ -31,11 +31,12 @@ async def test_who_can_see_submissions_and_drop_it(tmp_path: Path, case: str) ->
     ledger = ReviewStore(tmp_path / "ledger")
     review = Review(deliver(ledger, rows, ".", sponsor=sponsor), ledger)
     session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
-    desk = ReviewDesk(ledger, session.wallet_names, dict)
+    changed: list[int] = []
+    desk = ReviewDesk(ledger, session.wallet_names, dict, changed.append)
     async with chainless_dashboard(tmp_path, desk).running("127.0.0.1", 0) as port:
         url = f"http://127.0.0.1:{port}"
         async with aiohttp.ClientSession(url, headers={"Origin": url}) as http:
             shown = await (await http.get("/jobs/1/review?submission=1", headers=headers)).text()
             async with http.post("/jobs/1/review", json={"action": "drop", "submission": 1}, headers=headers) as answer:
                 assert answer.status == status
-    assert ("a private text" in shown) == review.submission(1).is_dropped == (status == 200)
+    assert ("a private text" in shown) == review.submission(1).is_dropped == (changed == [1]) == (status == 200)

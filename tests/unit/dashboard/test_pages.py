@@ -117,6 +117,15 @@ def test_a_submission_has_the_state_that_the_api_reports() -> None:
     assert pages.job_page(view, 1)["submissions"][0]["state"] == "missed"
 
 
+def test_other_sponsors_cannot_crowd_out_an_own_campaign(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pages, "MAX_CAMPAIGNS", 1)
+    opened = snapshot().history.find(JobOpened)[0]
+    later = (replace(opened, job_id=2), make_event(CampaignOpened, job_id=2, terms=TERMS))
+    held = Projection(jobs={1: job(sponsor=ADA), 2: job()}, campaigns={1: TERMS, 2: TERMS})
+    shown = pages.overview(snapshot(*later, projection=held))["campaigns"]
+    assert [(each["number"], each["is_own"]) for each in shown] == [(2, False), (1, True)]
+
+
 def test_pages_serialize_amounts_as_strings() -> None:
     # JavaScript numbers lose precision above 2^53, so amounts must be strings.
     for page in (pages.overview, lambda view: pages.job_page(view, 1)):

@@ -70,6 +70,12 @@ def test_an_account_has_one_key_and_the_services_keep_their_names() -> None:
         book.remove("validator")
 
 
+@pytest.mark.parametrize("twin", ["Zoë  Lee", "Zoe\u0308 Lee", "Zoë Lee\u3164", "Zoë\u034f Lee", "\uff3aoë Lee"])
+def test_a_name_that_looks_like_a_taken_one_gets_a_number(twin: str) -> None:
+    book = admitted(admitted(MemberBook().invite(CLASS, 5, 7), CLASS, 1, "Zoë Lee"), CLASS, 2, twin)
+    assert is_valid_name(twin) and book.members[1].name.endswith("-2")
+
+
 def test_a_book_survives_its_file_and_damage_is_named(tmp_path: Path) -> None:
     book = admitted(MemberBook().invite(CLASS, 5, 20_000 * 10**18), CLASS, 1, "Zoë")
     book.save(tmp_path / "members.json")

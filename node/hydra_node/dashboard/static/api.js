@@ -1,12 +1,13 @@
 // Requests to the dashboard's server, which answers only those that show its key.
 
 const KEY_NAME = "key";
+let keyOfLink;
 
-/** Move the key of a link from the address bar into this origin's storage, and go to the first page. */
+/** Take the key of a link out of the address bar, and go to the first page. */
 export function takeKey() {
   const key = /^#key=([\w-]+)$/.exec(location.hash)?.[1];
   if (!key) return;
-  localStorage.setItem(KEY_NAME, key);
+  keyOfLink = key;
   history.replaceState(null, "", "#overview");
 }
 
@@ -15,11 +16,14 @@ export class DisconnectedError extends Error {}
 
 /** Return the server's JSON. Any error other than an abort has a message for the user. */
 export async function request(path, options = {}) {
-  const headers = { Authorization: `Bearer ${localStorage.getItem(KEY_NAME) ?? ""}` };
+  const headers = { Authorization: `Bearer ${keyOfLink ?? localStorage.getItem(KEY_NAME) ?? ""}` };
   const response = await fetch(path, { headers, ...options }).catch((error) => {
     throw options.signal?.aborted ? error : new DisconnectedError("Hydra does not answer.");
   });
   if (response.status === 401) throw new DisconnectedError(await response.text());
+  // Not earlier: any site can open this page with a false key, which must not replace the true one in other tabs.
+  if (keyOfLink) localStorage.setItem(KEY_NAME, keyOfLink);
+  keyOfLink = undefined;
   if (!response.ok) throw new Error(await response.text());
   return response.json();
 }

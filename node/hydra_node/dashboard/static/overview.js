@@ -50,7 +50,7 @@ export function jobList(jobs) {
 
 export function campaignList(campaigns) {
   const columns = [
-    [isHosted() ? "Collection" : "Campaign", title],
+    [isHosted() ? "Collection" : "Campaign", (each) => title(each, `by ${each.sponsor.name}`)],
     ["Status", phase],
     ["Received", (each) => progress(each.items, each.items_wanted, "items")],
     !isHosted() && ["Reward", (each) => amount(each.reward_wei), "number"],

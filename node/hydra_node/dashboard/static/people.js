@@ -150,11 +150,13 @@ function memberButtons({ name, address, may_sponsor: maySponsor, is_owner: isOwn
   const [text, kind] = maySponsor
     ? ["Stop letting it start work", "forbid_member"]
     : ["Let it start collections and jobs", "allow_member"];
+  // A member can move the rows with the length of its reason, so that a click lands on its button.
+  const allowing = !maySponsor && `Let ${name} ask your people for data, and run any job on their computers?`;
   const removing = `Remove ${name}? This ends what it has started, and closes the code with which it has joined.`;
   return h(
     "div",
     { class: "row" },
-    small(`allow-${address}`, text, name, () => command(kind, { name })),
+    small(`allow-${address}`, text, name, () => command(kind, { name }), allowing),
     small(`remove-${address}`, "Remove", name, () => command("remove_member", { name }), removing),
   );
 }

@@ -20,10 +20,10 @@ startOnSubmit(form, (action, files) => {
 const showSource = () => showFieldsets(form, source.value ? "campaign" : "file");
 source.addEventListener("change", showSource);
 
-/** Offer the campaigns that have data. The address can name one of them, as in #train/1. */
+/** Offer own campaigns with data, since a member's can have the same title. The address can name one: #train/1. */
 function offerCampaigns(campaigns) {
   const offered = campaigns
-    .filter((each) => each.items > 0)
+    .filter((each) => each.is_own && each.items > 0)
     .map((each) => [each.number, each.title ?? `Collection ${each.number}`]);
   const named = location.hash.split("/")[1];
   const chosen = named ?? (source.options.length > 0 ? source.value : undefined);

@@ -115,7 +115,7 @@ class PersonBook:
 
     def named(self, name: str) -> Person:
         """Return the person with this name, or with this number, which is easier to type. Raises HydraError."""
-        found = self._find("WHERE folded_name = ?1 OR CAST(number AS TEXT) = ?1", _fold(name))
+        found = self._find("WHERE folded_name = ?1 OR CAST(number AS TEXT) = ?1", fold_name(name))
         if not found:
             raise HydraError(f"there is no person {name[:80]!r}", remedy="see: hydra-node people list")
         return found[0]
@@ -135,12 +135,12 @@ class PersonBook:
             [joined] = db.execute("SELECT count(*) FROM people WHERE invitation = ?", (invitation,)).fetchone()
             if joined >= places:
                 raise HydraError("This code has admitted as many people as it can. Ask the organizer for a new one.")
-            if db.execute("SELECT 1 FROM people WHERE folded_name = ?", (_fold(name),)).fetchone():
+            if db.execute("SELECT 1 FROM people WHERE folded_name = ?", (fold_name(name),)).fetchone():
                 raise HydraError(
                     "This name is taken. If it is yours, open your own link, or ask the organizer for it. "
                     "Otherwise, add something to the name."
                 )
-            row = (name, PersonState.UNCONFIRMED, invitation, account, key, secret, _hash(secret), _fold(name))
+            row = (name, PersonState.UNCONFIRMED, invitation, account, key, secret, _hash(secret), fold_name(name))
             db.execute(_INSERT, row)
         return self.named(name)
 
@@ -179,12 +179,12 @@ def _clean_name(typed: str) -> str:
     """
     name = " ".join(unicodedata.normalize("NFC", typed).split())
     is_visible = all(each.isprintable() or each in _JOINERS for each in name)
-    if not (is_visible and _fold(name)[:1].isalpha() and len(name) <= MAX_NAME_LENGTH):
+    if not (is_visible and fold_name(name)[:1].isalpha() and len(name) <= MAX_NAME_LENGTH):
         raise HydraError("Give a name that begins with a letter, and has at most 40 characters.")
     return name
 
 
-def _fold(name: str) -> str:
+def fold_name(name: str) -> str:
     """Return the form in which names are compared, so that neither case nor an invisible character tells two apart."""
     visible = re.sub(f"[{_JOINERS}{_BLANKS}]", "", name)
     return " ".join(unicodedata.normalize("NFKC", visible).casefold().split())

@@ -1,0 +1,140 @@
+"""What the dashboard does when a second tab, a withdrawal, a crash or another user of the computer gets in its way."""
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import aiohttp
+import pytest
+
+from hydra_node.chain.bindings.events import Revoked
+from hydra_node.dashboard import service
+from hydra_node.dashboard.actions import OUTPUT, ExportDataset, PlanJob, Predict, Train
+from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
+from hydra_node.errors import HydraError
+from hydra_node.system import supervisor
+from hydra_node.web import server
+from tests.integration.dashboard.test_tasks import install_model
+from tests.support.dashboards import WITH_KEY, chainless_dashboard
+from tests.support.events import make_event
+from tests.unit.dashboard.test_pages import ADA, snapshot
+
+pytestmark = pytest.mark.timeout(300)
+
+
+@pytest.fixture
+def runner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TaskRunner:
+    """A runner that starts no process, so that a test plays the worker."""
+    monkeypatch.setattr(TaskRunner, "_start_worker", lambda *_: None)
+    return TaskRunner(tmp_path, {})
+
+
+def finish(task: SavedTask, **result: object) -> None:
+    task.save_status(TaskStatus(state=TaskState.DONE, result=result))
+
+
+def plan(runner: TaskRunner, campaign: int) -> Train:
+    """Make a plan, and return what its button sends."""
+    runner.start(PlanJob(campaign=campaign))
+    task, action, _ = runner.tasks()["train"]
+    finish(task, plan={"message": ""})
+    return Train(campaign=campaign, request_id=action.request_id)
+
+
+def prepare_download(runner: TaskRunner, campaign: int) -> SavedTask:
+    runner.start(ExportDataset(number=campaign))
+    task = SavedTask(runner.folder / f"dataset-{campaign}")
+    (task.folder / OUTPUT).mkdir()
+    (task.folder / OUTPUT / "data.zip").touch()
+    finish(task, withdrawals=0)
+    return task
+
+
+def test_a_plan_opens_one_job_and_none_after_it_was_replaced(runner: TaskRunner) -> None:
+    replaced, current = plan(runner, 1), plan(runner, 2)
+    with pytest.raises(HydraError, match="this plan"):
+        runner.start(replaced)
+    runner.start(current)
+    finish(runner.tasks()["train"][0], job=3)
+    with pytest.raises(HydraError, match="this plan"):
+        runner.start(current)
+
+
+def test_a_job_trains_on_what_the_campaign_had_when_it_was_planned(runner: TaskRunner) -> None:
+    client = MagicMock(plan_job=lambda _: {})
+    client.dataset().cid = "planned"
+    start = plan(runner, 1)
+    task, planning, _ = runner.tasks()["train"]
+    planning.run(client, task.folder)
+    client.dataset().cid = "with-later-junk"
+    runner.start(start)
+    task.action().run(client, task.folder)
+    assert client.create_job.call_args.args[0].data == "planned"
+
+
+def test_a_review_ends_the_plan_and_the_download_of_its_campaign(runner: TaskRunner) -> None:
+    start, download, other = plan(runner, 1), prepare_download(runner, 1), prepare_download(runner, 2)
+    runner.expire(1)
+    assert other.archive() and not download.archive() and "has changed" in download.status().error
+    with pytest.raises(HydraError, match="this plan"):
+        runner.start(start)
+
+
+@pytest.mark.parametrize("campaign", [1, 2])
+async def test_a_withdrawal_deletes_the_download(runner: TaskRunner, campaign: int) -> None:
+    download = prepare_download(runner, 1)
+    view = snapshot(make_event(Revoked, job_id=campaign, submission_id=7, contributor=ADA, deferred=False))
+    watcher = MagicMock(looking=lambda overview: contextlib.nullcontext(view))
+    await service._keep_tasks_going(runner, watcher, MagicMock(), until=iter([False, True]).__next__)
+    assert (download.archive() is None) == (campaign == 1)
+
+
+def test_a_restart_clears_a_half_deleted_task_and_a_half_received_upload(runner: TaskRunner, tmp_path: Path) -> None:
+    kept = prepare_download(runner, 1)
+    runner.start(PlanJob())
+    (tmp_path / "train" / "action.json").unlink()  # the first step of a cancellation
+    (tmp_path / ".upload-1" / "files").mkdir(parents=True)
+    with runner.running():
+        runner.start(PlanJob())
+        assert kept.archive() and not (tmp_path / ".upload-1").exists()
+
+
+def test_two_dashboards_do_not_share_tasks(runner: TaskRunner, tmp_path: Path) -> None:
+    with runner.running(), pytest.raises(HydraError, match="already runs"), TaskRunner(tmp_path, {}).running():
+        pass
+
+
+def test_a_canceled_task_leaves_no_temporary_files(tmp_path: Path) -> None:
+    scratch = tmp_path / "scratch"
+    scratch.mkdir()
+    waiting = "import sys, tempfile, time\nwith tempfile.TemporaryDirectory(dir=sys.argv[1]) as folder:\n"
+    install_model(tmp_path, waiting + "    open(folder + '/clip', 'w').close(); time.sleep(300)")
+    runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
+    runner.start(Predict(number=1, texts=[str(scratch)]))
+    assert supervisor.poll(lambda: list(scratch.glob("*/clip")), 250)
+    runner.delete(SavedTask(tmp_path / "predict-1"))
+    assert not list(scratch.iterdir())
+
+
+async def test_another_users_connections_do_not_displace_an_upload(
+    tmp_path: Path, runner: TaskRunner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "MAX_CONNECTIONS", 8)
+    head = b'--b\r\nContent-Disposition: form-data; name="action"\r\n\r\n{"action": "predict", "number": 1}\r\n'
+    head += b'--b\r\nContent-Disposition: form-data; name="input"; filename="a"\r\n\r\n' + 2**16 * b"a"
+    tail = b"\r\n--b--\r\n"
+
+    async def body() -> AsyncIterator[bytes]:
+        yield head
+        assert await asyncio.to_thread(supervisor.poll, lambda: list(tmp_path.glob("tasks/.upload-*")), 60)
+        flood = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(16)]
+        await asyncio.to_thread(flood[0].recv, 1)  # which ends when the server has made room
+        yield tail
+
+    headers = WITH_KEY | {"Content-Type": "multipart/form-data; boundary=b", "Content-Length": str(len(head + tail))}
+    async with chainless_dashboard(tmp_path).running("127.0.0.1", 0) as port, aiohttp.ClientSession() as http:
+        with contextlib.ExitStack() as stack:
+            assert (await http.post(f"http://127.0.0.1:{port}/tasks", data=body(), headers=headers)).ok
