@@ -35,6 +35,7 @@ from tests.support.validator.validators import HYDRA, OFFER, TERMS, World, quiet
 
 pytestmark = pytest.mark.slow
 INSTRUCTIONS = "Write what you would ask a shop, in your own words. <b>No names.</b>"
+TAP_AND_TYPE = "(button, text) => { button.click(); document.querySelector('#fields textarea').value += text; }"
 CONSENT = "I wrote these myself."
 LABELS = ["delivery", "refund"] * 20
 REFERENCES = {
@@ -109,8 +110,9 @@ def test_a_link_serves_one_phone_up_to_its_cap(world: World) -> None:
         page.get_by_role("button", name="Add texts").tap()
         shows(page, "#add-status", "Choose a label first")
         page.get_by_label("Label of what you add next").select_option(label="delivery")
-        page.get_by_role("button", name="Add texts").tap()
+        page.get_by_role("button", name="Add texts").evaluate(TAP_AND_TYPE, "Typed meanwhile")
         shows(page, "#add-status", "at most 13 items")
+        expect(page.get_by_label("Texts, one per line")).to_have_value("Can it come in 13 days?\nTyped meanwhile")
 
         # Consent lapses when others take a part of the guarantee.
         page.get_by_label(CONSENT).check()

@@ -142,24 +142,35 @@ export class Editor {
     const menu = choices ? h("label", {}, t("Label of what you add next"), choices) : "";
     if (column.kind === "image") {
       const convert = (file) => decodePhoto(file, column.shape);
-      return [menu, photoPickers(async (files) => (await this.#addMany(column, files, convert)).message, true)];
+      const addPhotos = async (files) => (await this.#addMany(column, this.#labelCells(), files, convert)).message;
+      return [menu, photoPickers(addPhotos, true)];
     }
     const texts = h("textarea", { rows: 3, dir: "auto" });
     const addTexts = reporting("add-status", async () => {
+      const shared = this.#labelCells();
       const lines = texts.value.split("\n").map((line) => line.trim());
-      const { refused, message } = await this.#addMany(column, lines.filter(Boolean), (line) => line);
-      texts.value = refused.join("\n");
+      // Storing takes a while. A second tap must not add these again, and what is typed meanwhile must stay.
+      texts.value = "";
+      const { refused, message } = await this.#addMany(column, shared, lines.filter(Boolean), (line) => line);
+      if (refused.length > 0) texts.value = [...refused, texts.value].join("\n");
       return message;
     });
     const button = h("button", { type: "button", click: addTexts }, t("Add texts"));
     return [menu, h("label", {}, t("Texts, one per line"), texts), button];
   }
 
-  /** Add what `convert` makes of each source. Return the sources that were refused, and a message that says why. */
-  async #addMany(column, sources, convert) {
+  /** Return the cell with the chosen label in a list, which is empty if the campaign has no labels. */
+  #labelCells() {
     const label = classColumn(this.#campaign);
     if (label && field("label").value === "") throw new Error(t("Choose a label first."));
-    const shared = label ? [[label.name, label.names[field("label").value]]] : [];
+    return label ? [[label.name, label.names[field("label").value]]] : [];
+  }
+
+  /**
+   * Add what `convert` makes of each source, with the `shared` cells.
+   * Return the sources that were refused, and a message that says why.
+   */
+  async #addMany(column, shared, sources, convert) {
     const refused = [];
     const errors = new Set();
     showText("add-status", t("Preparing …"));
