@@ -26,6 +26,8 @@ from hydra_node.system.logs import log_refusal
 log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS = 2048
+BACKLOG = 2048
+"""Connections that may wait to be accepted. Any further one loses its first packets, and may be closed as silent."""
 MAX_REQUESTS = 2 * MAX_CONNECTIONS
 """Limit on the requests in progress, which outlive a client that hangs up."""
 MAX_CALLER_REQUESTS = 32
@@ -168,7 +170,7 @@ class WebServer:
         """Serve for the duration of the context and yield the bound port. Raises HydraError."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
-            listener = socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
+            listener = socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=host == "::")
         except OSError as error:
             raise HydraError(
                 f"cannot serve the page at {host}:{port} ({error.strerror})", remedy="choose another --web"

@@ -8,7 +8,9 @@ import datetime
 import hashlib
 import itertools
 import json
+import socket
 import ssl
+import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from functools import partial
@@ -213,6 +215,14 @@ def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) 
                 writer.close()
 
     tasks.run(flood())  # the commands' loop, whose sockets differ from asyncio's
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems cap the queue of connections at about 128")
+async def test_a_whole_class_connects_while_the_server_is_busy() -> None:
+    async with serving() as (_, port):
+        with contextlib.ExitStack() as held:
+            for _ in range(300):  # these calls block the event loop, so the server accepts none of them
+                held.enter_context(socket.create_connection(("127.0.0.1", port), timeout=5))
 
 
 async def test_personal_data_cannot_be_signed_until_the_visitor_keeps_it() -> None:
