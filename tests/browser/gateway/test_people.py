@@ -41,6 +41,13 @@ SENTENCES = [f"This is the sentence with the number {number}." for number in ran
 UPLOAD = re.compile(r"/data/submissions\?")
 JARGON = re.compile(r"token|stake|\bgas\b|\bfee|gateway|wallet|HYDRA|0x[0-9a-fA-F]{6}")
 ARRIVED = "The organizer has it"
+RECORD_EARLY_FORM = """
+window.shownEarly = [];
+new MutationObserver(() => {
+  if (document.getElementById("data-title")?.textContent !== "") return;
+  shownEarly.push(...["collect", "by-command"].filter((id) => document.getElementById(id)?.checkVisibility()));
+}).observe(document, { subtree: true, attributes: true });
+"""
 
 
 def open_campaign(host: Hosted, folder: Path, sentences: list[str], **options: Any) -> Campaign:
@@ -455,6 +462,12 @@ def test_what_a_campaign_has_no_room_for_stays_on_the_phone(host: Hosted, phone:
     shows(page, "#admission", "no room for more")
     expect(page.locator("#leftovers .cell")).to_have_text(sentences[2:])
     expect(page.locator("#submitted article", has_text=ARRIVED)).to_have_count(2, timeout=TIMEOUT_MS)
+
+
+def test_no_form_is_shown_before_its_campaign(host: Hosted, phone: BrowserContext) -> None:
+    phone.add_init_script(RECORD_EARLY_FORM)
+    page = start(phone, host.network.page_link(), "Zainab")
+    assert page.evaluate("shownEarly") == []
 
 
 def test_a_phone_gets_the_new_files_of_its_host(host: Hosted, phone: BrowserContext, tmp_path: Path) -> None:
