@@ -15,6 +15,7 @@ import msgspec
 
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.client.client import Client
+from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy
@@ -60,7 +61,9 @@ class _Columns(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """The `ReadOptions` that the forms offer. The lists `drop` and `use` are separated by commas."""
 
     label: str = ""
+    label_kind: LabelKind | None = None
     text: str = ""
+    prompt: str = ""
     completion: str = ""
     sheet: str = ""
     encoding: str = ""
@@ -200,9 +203,7 @@ class ExportModel(_OnOneJob, tag="model"):
                 job.measure()
             except HydraError as error:
                 client.session.note(f"warning: the model was not measured: {error}")
-        from hydra_node.models.exported.script import placeholders_of  # imports pyarrow
-
-        return {"step": exported.step, "is_final": exported.is_final, "inputs": placeholders_of(out)}
+        return {"step": exported.step, "is_final": exported.is_final}
 
 
 class ExportDataset(_OnOneJob, tag="dataset"):

@@ -17,6 +17,7 @@ class CommandKind(StrEnum):
 
     PAUSE = auto()
     RESUME = auto()
+    TRAIN_ANYWAY = auto()
     CANCEL = auto()
     INVITE = auto()
     CLOSE_INVITATION = auto()
@@ -50,6 +51,9 @@ def run(command: PageCommand, client: Client, network: HostedNetwork) -> dict[st
         case CommandKind.PAUSE:
             client.volunteer.pause(command.number or None)
         case CommandKind.RESUME:
+            client.volunteer.resume()
+        case CommandKind.TRAIN_ANYWAY:
+            client.volunteer.set_limits(busy_limit=1, on_battery=True)
             client.volunteer.resume()
         case CommandKind.CANCEL:
             _cancel(client, command.number)

@@ -24,7 +24,7 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
     """
     group: dict[str, Any] = {
         "computers": client.computers(),
-        "is_volunteering": is_volunteering(client),
+        "own_trainer": own_trainer_state(client),
         "is_owner": network.is_own,
     }
     if not network.is_own:
@@ -40,9 +40,10 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
     }
 
 
-def is_volunteering(client: Client) -> bool:
-    """Return whether a trainer runs in the client's home, even a paused one."""
-    return any(each.state is not TrainerState.STOPPED for each in client.volunteer.status().trainers)
+def own_trainer_state(client: Client) -> TrainerState:
+    """Return what the trainer in the client's home is doing. That is `STOPPED` if there is none."""
+    states = (each.state for each in client.volunteer.status().trainers)
+    return next((each for each in states if each is not TrainerState.STOPPED), TrainerState.STOPPED)
 
 
 def _invitation(links: InvitationLinks) -> dict[str, Any]:

@@ -13,8 +13,9 @@ from pathlib import Path
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
+from hydra_node.daemon.activity import TrainerState
 from hydra_node.dashboard.actions import ExportDataset, ExportModel, LendComputer
-from hydra_node.dashboard.group import is_volunteering
+from hydra_node.dashboard.group import own_trainer_state
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState
@@ -90,8 +91,8 @@ async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher, client: Client
     while not until():
         try:
             runner.resume_interrupted()
-            if lending.is_done and not await asyncio.to_thread(is_volunteering, client):  # its owner has ended that
-                runner.delete(lending)
+            if lending.is_done and await asyncio.to_thread(own_trainer_state, client) is TrainerState.STOPPED:
+                runner.delete(lending)  # since its owner has ended that
             await asyncio.to_thread(_expire_withdrawn, runner, watcher)
             for export in await asyncio.to_thread(_due_exports, runner, watcher):
                 runner.start(export)

@@ -46,6 +46,7 @@ class TaskStatus(msgspec.Struct, kw_only=True):
         stage: What the worker is doing, or whom it waits for.
         notes: The remarks and warnings so far, such as which sentences were left out.
         error: Why the task has failed. It names options by their flags, as the command line does.
+        columns: The headings of the table that has caused the error, which the page then offers in its fields.
         result: What the action has returned.
     """
 
@@ -54,6 +55,7 @@ class TaskStatus(msgspec.Struct, kw_only=True):
     stage: str = "starting"
     notes: list[str] = []
     error: str = ""
+    columns: tuple[str, ...] = ()
     result: dict[str, Any] = {}
 
 

@@ -10,11 +10,13 @@ from pathlib import Path
 from hydra_node.client.client import Client
 from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, ExportModel, Train
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Event, Note, Notice, Planning, Topic
 from hydra_node.system import extras, filesystem, logs, processes
 
 MAX_NOTES = 40
+MAX_COLUMNS = 200
 MAX_TEXT_LENGTH = 2000
 
 
@@ -63,6 +65,7 @@ def run(task: SavedTask) -> None:
     except HydraError as error:
         error.respell({})  # back to flags, each of which the page replaces by the title of a field
         status.error = reporter.shorten(str(error))
+        status.columns = error.columns[:MAX_COLUMNS] if isinstance(error, InvalidDataError) else ()
         status.state = TaskState.FAILED
     else:
         if isinstance(action, Train):  # so that the result is ready when the organizer comes back in the morning

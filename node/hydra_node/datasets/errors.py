@@ -20,7 +20,13 @@ class MalformedManifestError(StorageError, RefusedInputError):
 
 
 class InvalidDataError(StorageError, RefusedInputError):
-    """A value, column or input file cannot be used as requested."""
+    """A value, column or input file cannot be used as requested.
+
+    Attributes:
+        columns: The headings of the table that was being read, if any, from which a form can let its user choose.
+    """
+
+    columns: tuple[str, ...] = ()
 
 
 class TooLongError(InvalidDataError):

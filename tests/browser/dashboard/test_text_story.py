@@ -41,6 +41,7 @@ def make_plan(organizer: Organizer, file: Path) -> None:
     if not form.get_by_label("Column with the answers").input_value():
         organizer.press("Make a plan")
         organizer.sees(".field:has(#plan-data) .field-error", "set “Column with the answers” to mood")
+        expect(organizer.page.locator("#column-names option[value=mood]")).to_be_attached()
         form.get_by_label("Column with the answers").fill("mood")
         organizer.press("Make a plan")
         organizer.sees(".field:has(#plan-data) .field-error", "set “Rows with personal data” to skip")

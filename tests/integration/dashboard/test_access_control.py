@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from hydra_node import Client, Config
 from hydra_node.daemon import pause
 from hydra_node.dashboard import opening
 from hydra_node.dashboard.actions import OUTPUT, ExportDataset
@@ -66,6 +67,13 @@ async def test_nothing_is_shown_or_done_without_the_key(fetch: Fetch, tmp_path: 
     assert not pause.current(tmp_path)
     status, answer, _ = await fetch("POST", "/commands", WITH_KEY, PAUSE)
     assert status == 200 and pause.current(tmp_path) and "Set-Cookie" not in answer
+
+
+async def test_a_paused_computer_can_be_told_to_train_anyway(fetch: Fetch, tmp_path: Path) -> None:
+    for kind in ("pause", "train_anyway"):
+        assert (await fetch("POST", "/commands", WITH_KEY, json.dumps({"kind": kind})))[0] == 200
+    limits = Client(Config(home=tmp_path)).volunteer.limits()
+    assert (limits.busy_limit, limits.on_battery, pause.current(tmp_path)) == (1, True, None)
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])

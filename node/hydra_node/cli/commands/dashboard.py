@@ -13,6 +13,7 @@ from hydra_node.dashboard.opening import open_in_browser
 from hydra_node.dashboard.service import WEB, run_dashboard
 from hydra_node.devnet import network_file
 from hydra_node.events import DashboardStarted
+from hydra_node.hosting.network import HostedNetwork
 from hydra_node.session.session import NoNetworkError
 
 
@@ -27,7 +28,7 @@ def dashboard(
     """Serve the web dashboard.
 
     Shows every job and campaign and what this machine does, and lets you review data and try and download models. On
-    a hosted network, it also starts campaigns and jobs. A host needs no such command: `host start` opens its page.
+    a hosted network, it also starts campaigns and jobs. On a host, this opens the page that `host start` runs.
     Do not share the printed link: whoever has it can use the dashboard as you.
 
     Example: hydra-node dashboard
@@ -41,6 +42,10 @@ def dashboard(
         config = replace(client.config, rpc=running.rpc, deployment=demo / "deployment.json")
         client.session.reconfigure(replace(config, bootstrap=running.bootstrap))
         keystores = sorted(demo.glob("*/keystore"))
+    elif (network := HostedNetwork(client)).is_own and (link := network.status().organizer_link):
+        output.event("dashboard", f"the dashboard is at {link}", url=link)
+        open_in_browser(link, client.config.home)
+        return
     with run_dashboard(client, web=web, keystores=keystores) as serving:
         for event in serving.watch():
             if isinstance(event, DashboardStarted) and not output.as_json:

@@ -45,8 +45,8 @@ function trainingJob(page, tasks, group) {
   part("actions", isTraining, () => isHosted() && isTraining && h("p", { class: "buttons" }, stop()));
   part(
     "people",
-    [isTraining, group?.computers, tasks.volunteer],
-    () => isTraining && group && computersPanel(group, volunteerButton(group.is_volunteering, tasks.volunteer)),
+    [isTraining, group?.computers, group?.own_trainer, tasks.volunteer],
+    () => isTraining && group && computersPanel(group, volunteerButton(group.own_trainer, tasks.volunteer)),
   );
   part("outcome", [page.assessment, page.outcome], () => [
     page.assessment && assessment(page.assessment),

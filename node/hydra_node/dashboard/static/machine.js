@@ -10,7 +10,9 @@ const advice = (text, words) => nothing([text, " ", h("code", {}, `hydra-node ${
 
 function controls(isRunning, paused, task) {
   if (!isRunning)
-    return isHosted() ? volunteerButton(false, task) : advice("To earn with its spare time, run", "volunteer start");
+    return isHosted()
+      ? volunteerButton("stopped", task)
+      : advice("To earn with its spare time, run", "volunteer start");
   // Pause and Resume share an ID, so that the keyboard's focus passes from one to the other.
   if (paused) return button("toggle-pause", "Resume", () => command("resume"));
   const pause = button("toggle-pause", "Pause", () => command("pause"));

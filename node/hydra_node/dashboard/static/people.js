@@ -180,13 +180,17 @@ export function computersPanel({ computers }, volunteering, members = []) {
   );
 }
 
-/** Create the button that lets this computer train, or its progress. Nothing once this computer does. */
-export function volunteerButton(isVolunteering, task) {
-  const start = button("volunteer", "Train on this computer", () => startTask({ action: "volunteer" }), {
-    kind: "plain",
-  });
+/** Create the button that lets this computer train, given the `state` of its trainer. Nothing while that works. */
+export function volunteerButton(state, task) {
+  const question = "From now on, let this computer train also while you use it, and on battery?";
+  const anyway = button("volunteer", "Train on this computer anyway", () => command("train_anyway"), { question });
+  if (state === "paused") return h("p", { class: "buttons" }, anyway);
+  const start = button("volunteer", "Train on this computer", () => startTask({ action: "volunteer" }));
   return (
-    !isVolunteering && [task?.state !== "running" && h("p", { class: "buttons" }, start), progress("volunteer", task)]
+    state === "stopped" && [
+      task?.state !== "running" && h("p", { class: "buttons" }, start),
+      progress("volunteer", task),
+    ]
   );
 }
 
@@ -197,7 +201,7 @@ at("invite").addEventListener("submit", (event) => {
 
 export function people({ group, tasks }) {
   if (!group?.is_owner) return;
-  const { invitations, people: everybody, members, computers, advice, is_volunteering: isVolunteering } = group;
+  const { invitations, people: everybody, members, computers, advice, own_trainer: ownTrainer } = group;
   update("people-waiting", everybody, () => waitingPeople(everybody));
   update("people-list", everybody, () =>
     panel(
@@ -207,8 +211,8 @@ export function people({ group, tasks }) {
         : nothing("Nobody has joined yet. Show them a code from below."),
     ),
   );
-  update("people-computers", [computers, members, isVolunteering, tasks.volunteer], () =>
-    computersPanel(group, volunteerButton(isVolunteering, tasks.volunteer), members),
+  update("people-computers", [computers, members, ownTrainer, tasks.volunteer], () =>
+    computersPanel(group, volunteerButton(ownTrainer, tasks.volunteer), members),
   );
   update("people-codes", invitations, () => invitations.map((each) => invitationPanel(each, "Join us", advice)));
 }

@@ -143,8 +143,7 @@ function tryBox(number, inputs) {
 
 /** Show the box to try a job's model once that is prepared, and the latest answer. */
 export function showTryBox(number, tasks) {
-  const inputs = tasks[`model-${number}`]?.result.inputs;
-  // While the model is prepared again, its task has no result. The box then stays, with what was typed into it.
+  const inputs = tasks[`model-${number}`]?.inputs;
   if (inputs?.length > 0) update("job-try", inputs, () => tryBox(number, inputs));
   if (!at("try-answer")) return;
   const task = tasks[`predict-${number}`];

@@ -72,12 +72,12 @@ function showError(form, error) {
   for (const each of form.querySelectorAll(".field-error")) each.remove();
   for (const each of form.querySelectorAll("[aria-invalid]")) each.ariaInvalid = null;
   if (!error) return;
-  const text = error.replace(/(pass )?(--[a-z][a-z-]*)/g, (whole, isAdvice, flag) => {
+  const text = error.replace(/(pass )?(--[a-z][a-z-]*)( with)?/g, (whole, isAdvice, flag, conjunction = "") => {
     const control = controlFor(form, flag);
     if (!control) return whole;
     control.closest("details")?.setAttribute("open", "");
     const title = `“${control.labels[0].textContent}”`;
-    if (!isAdvice) return title;
+    if (!isAdvice) return title + conjunction;
     return control.type === "checkbox" ? `select ${title}` : `set ${title} to`;
   });
   const [, flag] = /^(?:[Ii]nvalid )?(--[a-z-]+)/.exec(error) ?? [];
@@ -115,6 +115,11 @@ export function showFormTask(form, name, task) {
   update(`${form.id}-task`, task, () => {
     const hasFailed = task?.state === "failed";
     showError(form, hasFailed ? task.error : "");
+    if (hasFailed)
+      show(
+        "column-names",
+        task.columns.map((value) => h("option", { value })),
+      );
     return !hasFailed && progress(name, task);
   });
 }

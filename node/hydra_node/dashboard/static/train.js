@@ -105,8 +105,8 @@ export function train({ page, tasks, group }) {
   update("train-plan", [task, group?.choices], () => hasPlan && planPanel(task, group?.choices ?? []));
   update(
     "train-computers",
-    [group?.computers, group?.is_volunteering, tasks.volunteer],
-    () => group && computersPanel(group, volunteerButton(group.is_volunteering, tasks.volunteer)),
+    [group?.computers, group?.own_trainer, tasks.volunteer],
+    () => group && computersPanel(group, volunteerButton(group.own_trainer, tasks.volunteer)),
   );
   update("train-list", page.jobs, () => page.jobs.length > 0 && [h("h2", {}, "Jobs"), jobList(page.jobs)]);
 }

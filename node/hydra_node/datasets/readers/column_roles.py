@@ -128,7 +128,7 @@ def _without_audio(
     roles = _given(profiles, options.image, "image", "input") or _given(profiles, options.text, "text", "input")
     roles = roles or _inputs(rest, has_label=bool(label))
     if not label and [kind for kind, _ in roles.values()] != ["text"]:
-        raise _unclear("the label", profiles, "--label or --prompt and --completion, or sort images into class folders")
+        raise _unclear("the label", profiles, "--label with its name, or sort images into class folders")
     if not roles or label in roles:
         raise _unclear("the input", profiles, "--text or --image")
     if not label:
@@ -284,7 +284,7 @@ def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
         nested = _nested(strings, _TEXTS)
         texts = [name for name in strings if profiles[name].is_prose or len(profiles) == 1 or name == nested]
         if texts and not has_label and len(profiles) > 1:
-            raise _unclear("the target", profiles, "--label, --prompt and --completion, or --text for plain text")
+            raise _unclear("the target", profiles, "--label, or --prompt and --completion, or --text for plain text")
     if len(texts) > 2:
         others = f", or {spell_option('--drop', *texts)} to use the other columns" if len(profiles) > len(texts) else ""
         raise _unclear("the input", texts, f"--text with one or two of them{others}")

@@ -76,8 +76,12 @@ def open_table(
             if unused:  # it may be meant for another of the command's files
                 report(f"{source}: {unused.what}")
             table = Table(opened, options, publishes=publishes)
-            table.scan()
-            yield table
+            try:
+                table.scan()
+                yield table
+            except InvalidDataError as error:
+                error.columns = error.columns or tuple(table.profiles)
+                raise
 
 
 class Table:
