@@ -29,6 +29,7 @@ class Dataset:
 
         Args:
             out: A new folder that can be published and that `datasets.load_dataset` opens, or a .parquet file.
+                Texts and tables can also be saved as a .csv file.
         """
         return datasets.export(self._session, self.cid, Path(out))
 

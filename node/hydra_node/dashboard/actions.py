@@ -4,6 +4,7 @@ An action runs again from its start if the computer was switched off meanwhile, 
 """
 
 import contextlib
+import csv
 import io
 import runpy
 import sys
@@ -16,6 +17,7 @@ import msgspec
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.client.client import Client
 from hydra_node.datasets.columns import LabelKind
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy
@@ -90,7 +92,10 @@ def _uploaded(folder: Path, field: str) -> str:
 
 
 class Collect(PageAction, tag="collect"):
-    """Open a campaign for recordings of the uploaded `prompts`, or for more items like the uploaded `reference`."""
+    """Open a campaign for recordings of the uploaded `prompts`, or for more items like the uploaded `reference`.
+
+    A campaign cannot be changed, so a warning about its file stops this action unless it `accepts_warnings`.
+    """
 
     license: str
     consent: str
@@ -100,6 +105,7 @@ class Collect(PageAction, tag="collect"):
     hours: float | None = None
     items: int | None = None
     days: int = 7
+    accepts_warnings: bool = False
     columns: _Columns = msgspec.field(default_factory=_Columns)
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
@@ -221,9 +227,14 @@ class ExportDataset(_OnOneJob, tag="dataset"):
         history.refresh()
         withdrawals = len(history.find(Revoked, job_id=self.number))  # first, so that none is missed
         out = folder / DRAFT / f"hydra-dataset-{self.number}"
-        count = client.dataset(f"campaign:{self.number}").export(out)
+        dataset = client.dataset(f"campaign:{self.number}")
+        count = dataset.export(out)
+        # Beside the folder, since a program that reads all of that would count each row twice.
+        with contextlib.suppress(InvalidDataError):  # photos and recordings do not fit
+            dataset.export(out.with_suffix(".csv"))
         _archive(client, out)
         filesystem.remove(out)
+        filesystem.remove(out.with_suffix(".csv"))
         return {"items": count, "withdrawals": withdrawals}
 
 
@@ -255,14 +266,23 @@ class Predict(_OnOneJob, tag="predict"):
                 runpy.run_path(str(script))
         except SystemExit as refusal:
             raise HydraError(str(refusal.code).removeprefix("error: ")) from None
-        return {"answer": answer.getvalue().strip()}
+        return {"answer": _shorten_table(answer.getvalue().strip())}
+
+
+def _shorten_table(answer: str) -> str:
+    """Return one line such as "Oak (92%)" for each row, if the `answer` is a table of probabilities as CSV."""
+    if not answer.startswith(("label,p(", 'label,"p(')):
+        return answer
+    _, *rows = csv.reader(io.StringIO(answer))
+    return "\n".join(f"{label} ({max(map(float, chances)):.0%})" for label, *chances in rows)
 
 
 def _archive(client: Client, folder: Path) -> None:
-    """Write a folder to a zip file of the same name beside it."""
+    """Write a folder, and any files beside it, to a zip file with the folder's name."""
     client.session.report(Busy("packing the download"))
+    paths = sorted(folder.parent.rglob("*"))
     with zipfile.ZipFile(folder.with_suffix(".zip"), "w") as archive:  # weights and recordings do not compress
-        for path in sorted(folder.rglob("*")):
+        for path in paths:
             archive.write(path, path.relative_to(folder.parent))
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -14,9 +15,12 @@ from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
 from hydra_node.dashboard.tasks import TaskStatus
 from hydra_node.dashboard.view import ChainView
+from hydra_node.datasets.columns import with_role
 from hydra_node.errors import printable
 from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Plan
+from hydra_node.models.exported.script import placeholders_of
+from hydra_node.models.recipe import RECIPE_FILE, NetworkRecipe
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -26,6 +30,7 @@ from hydra_node.roles.contributor.status import submission_status
 from hydra_node.roles.participant.computers import Computer
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.roles.sponsor.job_choices import quick_and_overnight
+from hydra_node.roles.sponsor.jobs.records import load_record
 
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
@@ -85,6 +90,13 @@ def task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
     return described
 
 
+def model_inputs(export: Path) -> dict[str, Any]:
+    """Return what the script of the model in the folder `export` takes and, for a table, the columns of a row."""
+    inputs = placeholders_of(export)
+    recipe = load_record(export / RECIPE_FILE, NetworkRecipe) if inputs == ["ROWS.csv"] else None
+    return {"inputs": inputs, "input_columns": with_role(recipe.columns, "input") if recipe else []}
+
+
 def choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[dict[str, Any]]:
     """Return the quick and the overnight choice for some `computers`, if the task with this `status` has a plan."""
     if status is None or "plan" not in status.result:
@@ -107,6 +119,7 @@ def _status(view: ChainView, number: int) -> dict[str, Any]:
         "phase": phase.label,
         "until": phase.until,
         "sponsor": {"name": sponsor, "account": job.sponsor},
+        "is_canceled": bool(job.canceled_at),
         "is_own": job.sponsor in view.wallets,
         "reward_wei": str(job.reward),
         "ended": printable(end_reason(view.history, number)[:300]) if job.ended_at else "",

@@ -24,7 +24,6 @@ from hydra_node.dashboard.tasks import SavedTask, TaskRunner
 from hydra_node.dashboard.view import Watcher
 from hydra_node.errors import HydraError
 from hydra_node.hosting.network import HostedNetwork
-from hydra_node.models.exported.script import placeholders_of
 from hydra_node.system import filesystem
 from hydra_node.web.server import WebServer
 
@@ -146,7 +145,7 @@ class Dashboard(WebServer):
             return {}
         name = task.folder.name
         download = {"url": f"/downloads/{name}/{self._ticket(name)}", "size": archive.stat().st_size}
-        return {"download": download, "inputs": placeholders_of(archive.with_suffix(""))}
+        return {"download": download} | pages.model_inputs(archive.with_suffix(""))
 
     async def _download(self, request: web.Request) -> web.StreamResponse:
         shown = request.match_info["ticket"].encode(errors="replace")

@@ -72,7 +72,8 @@ def is_trained(view: ChainView, number: int) -> bool:
     """Return whether a job's training is over, and this machine has its last checkpoint. The audit may still go on."""
     step = head_of(view.history, number).step
     is_closing = bool(view.history.find(events.RoundOpened, job_id=number, closing=True))
-    is_over = is_closing or step == view.projection.trainings[number].steps
+    is_canceled = bool(view.projection.jobs[number].canceled_at)
+    is_over = is_closing or is_canceled or step == view.projection.trainings[number].steps
     return is_over and step in view.run_of(number).checkpoints.steps()
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, ExportModel, Train
+from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, Collect, ExportModel, Train
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
@@ -55,11 +55,19 @@ def run(task: SavedTask) -> None:
     status = TaskStatus(started_at=earlier.started_at)
     reporter = _Reporter(task, status)
     draft = task.folder / DRAFT
+
+    def confirm(_question: str) -> bool:
+        has_warnings = any("warning" in note.lower() for note in status.notes)
+        if has_warnings and isinstance(action, Collect) and not action.accepts_warnings:
+            status.result = {"has_warnings": True}
+            raise HydraError("nothing has started yet", remedy="read the warnings below, and mend the file or go on")
+        return True  # the button was the answer
+
     try:
         filesystem.remove(draft)
         draft.mkdir()
         with extras.explained():
-            result = action.run(Client(on_event=reporter.report), task.folder)
+            result = action.run(Client(on_event=reporter.report, confirm=confirm), task.folder)
         filesystem.remove(task.folder / OUTPUT)
         filesystem.replace(draft, task.folder / OUTPUT)
     except HydraError as error:

@@ -518,7 +518,7 @@ class HostedNetwork:
     def _launch(self) -> HostState:
         """Start the process unless it runs, and return once members can join and open jobs."""
         folder = self._folder
-        self._session.report(Busy("waiting for the chain, the validator and the page"))
+        self._session.report(Busy("starting the network"))
         rpc = self._rpc(patience=2.0)
 
         def ready() -> HostState | None:

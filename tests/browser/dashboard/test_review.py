@@ -137,7 +137,7 @@ def test_a_label_is_corrected_in_the_list_of_the_most_doubted(page: Page) -> Non
     page.get_by_role("link", name="Most doubted first").click()
     first = page.locator(".items li").first
     expect(first).to_contain_text("anomaly 26")
-    first.get_by_text("Correct").click()
+    first.get_by_text("Make a correction").click()
     first.get_by_role("combobox").select_option("0")
     check_looks(page, "correction")
     first.get_by_role("button", name="Save").click()

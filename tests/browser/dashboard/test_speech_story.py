@@ -35,7 +35,7 @@ def start_collection(organizer: Organizer, folder: Path) -> str:
     page.get_by_role("link", name="Start a collection").click()
     page.get_by_label("Title").fill(TITLE)
     page.get_by_label("Language code").fill("sw")
-    page.get_by_label("Hours of speech").fill("0.1")
+    page.get_by_label("Hours of speech").fill("0.2")
     page.get_by_label("License").select_option("CC-BY-4.0")
     wrong = {"name": "<img src=x onerror=alert(1)>.csv", "mimeType": "text/csv", "buffer": b"age,height\n3,90\n4,99\n"}
     page.get_by_label("File of sentences").set_input_files(wrong)  # type: ignore[arg-type]  # it is a FilePayload
@@ -50,6 +50,9 @@ def start_collection(organizer: Organizer, folder: Path) -> str:
     organizer.press("Start collecting")
     organizer.sees("#collect-task", "so far")
     organizer.check_view("opening")
+    organizer.sees("#collect-task", "the file is too short for 0.2 h")
+    organizer.check_view("warnings")
+    organizer.press("Start anyway")
     organizer.sees("#job-title", TITLE)
     link = organizer.sees("#job-outcome p > .selectable", "#class=").inner_text()
     organizer.check_view("collection-empty")
@@ -121,7 +124,7 @@ def collect(organizer: Organizer, browser: Browser, microphone: Microphone, tmp_
 
     page.get_by_role("link", name="Review the data").click()
     card = page.locator(".items li").first
-    card.get_by_text("Correct", exact=True).click()
+    card.get_by_text("Make a correction", exact=True).click()
     card.get_by_role("textbox").fill("Babu anakula leo.")
     card.get_by_role("button", name="Save").click()
     expect(card).to_contain_text("before the correction", timeout=TIMEOUT_MS)

@@ -125,7 +125,7 @@ def test_listeners_and_the_sponsor_decide_what_the_next_job_trains_on(tmp_path: 
             expect(dashboard.locator(".items li", has_text=wrong)).to_contain_text("votes: 0 for, 2 against")
             card = dashboard.locator(".items li", has_text=misread)
             expect(card).to_contain_text("doubt")
-            card.get_by_text("Correct", exact=True).click()
+            card.get_by_text("Make a correction", exact=True).click()
             card.get_by_role("textbox").fill(CORRECTED)
             dashboard.screenshot(path=SCREENSHOTS / "review-live.png", full_page=True)
             card.get_by_role("button", name="Save").click()

@@ -4,13 +4,14 @@ import { command, startTask } from "./api.js";
 import { at, h, nothing, panel, table, tile, update } from "./dom.js";
 import { count, duration, hours, size } from "./format.js";
 import { campaignList } from "./overview.js";
-import { button, notes, progress, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
+import { button, progress, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
 import { progressBar } from "./training.js";
 
 const form = at("collect");
 let isAwaitingCampaign = false;
 
 startOnSubmit(form);
+form.addEventListener("input", () => at("go-on")?.remove()); // it would start what the form said before
 form.addEventListener("change", () => showFieldsets(form, form.elements.kind.value));
 showFieldsets(form, form.elements.kind.value);
 
@@ -70,7 +71,6 @@ export function campaignActions({ number, is_open: isOpen, can_review: canReview
         button("close", "Close the collection", () => command("cancel", { number }), { question, kind: "plain" }),
     ),
     progress(name, task),
-    isOpen && tasks.collect?.result.campaign === number && notes("collect", tasks.collect),
   ];
 }
 

@@ -7,7 +7,7 @@ const HOSTED_PHASES = {
   "waiting for validators to accept": "starting",
   "accepting data": "collecting",
   "waiting for trainers": "waiting for computers",
-  "canceled; waiting for the last steps": "stopping",
+  "canceled; waiting for the last steps": "stopped; last checks",
   "waiting for validators": "last checks",
   "being scored": "last checks",
   "being audited": "last checks",
@@ -115,13 +115,17 @@ export function named({ kind, number }) {
   return isHosted() ? `Collection ${number}` : `Campaign ${number}`;
 }
 
+const phaseTag = (job, label, end) =>
+  h("span", { class: "tag", "data-phase": job.phase }, label, end ? [", ", until(end), " left"] : "");
+
 /** Show a job's status, and how long it lasts if that is known. */
 export function phase(job) {
-  const label = (isHosted() && HOSTED_PHASES[job.phase]) || job.phase;
-  return h(
-    "span",
-    { class: "tag", "data-phase": job.phase },
-    label,
-    job.until ? [", ", until(job.until), " left"] : "",
+  if (!isHosted()) return phaseTag(job, job.phase, job.until);
+  const wasStopped = job.is_canceled && job.kind === "training" && job.phase === "settled";
+  // Any other deadline than a collection's is only the worst case, which would pass for an estimate.
+  return phaseTag(
+    job,
+    wasStopped ? "stopped early" : (HOSTED_PHASES[job.phase] ?? job.phase),
+    job.phase === "accepting data" && job.until,
   );
 }

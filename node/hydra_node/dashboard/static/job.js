@@ -70,7 +70,7 @@ function campaign(page, tasks, group) {
     part("actions", canReview, () => canReview && h("p", { class: "buttons" }, review));
     return part("audits", page.submissions, () => submissions(page));
   }
-  const actionData = [isOpen, canReview, page.items > 0, tasks[`dataset-${number}`], tasks.collect];
+  const actionData = [isOpen, canReview, page.items > 0, tasks[`dataset-${number}`]];
   part("actions", actionData, () => campaignActions(page, tasks));
   const everybody = group?.people ?? [];
   const [code] = (group?.invitations ?? []).toSorted((one, other) => other.places_left - one.places_left);
@@ -110,11 +110,11 @@ function summary(page) {
     named(page),
     " · by ",
     account(sponsor.name, sponsor.account),
-    description && [" · ", h("bdi", {}, description)],
+    description && !isHosted() && [" · ", h("bdi", {}, description)],
   ];
   return [
     h("p", { class: "lead" }, origin),
-    title === null && nothing("No peer has provided the description yet."),
+    title === null && nothing("Waiting for the description …"),
     ended && page.phase !== "settled" && facts(["ended because", ended]),
     !hasResult && h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : paidOrCollected(page)),
   ];
@@ -143,7 +143,7 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
   };
   const columns = [
     ["Trainer", (who) => account(who.name === "page (computer)" ? "Browser tabs" : who.name, who.account)],
-    ["Conduct", conduct],
+    (!isHosted() || trainers.some((who) => who.offense || who.expelled)) && ["Conduct", conduct],
     [isHosted() ? "Samples" : "Samples paid", (who) => count(who.samples), "number"],
     !isHosted() && [
       "Earned",
@@ -159,7 +159,7 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
     error && nothing(`The latest result is unavailable: ${error}`),
     falseSteps.length > 0 && h("p", { class: "bad" }, warning),
     trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
-    rate !== null && nothing(bestEffort || certification(rate)),
+    rate !== null && !isHosted() && nothing(bestEffort || certification(rate)),
     nothing(
       isHosted() ? `Samples are counted up to step ${count(settled)}.` : `Pay is settled for ${count(settled)} steps.`,
     ),

@@ -8,13 +8,14 @@ import { button } from "./tasks.js";
 
 const advice = (text, words) => nothing([text, " ", h("code", {}, `hydra-node ${words}`)]);
 
-function controls(isRunning, paused, task) {
+function controls(isRunning, paused, task, isHeldBack) {
   if (!isRunning)
     return isHosted()
       ? volunteerButton("stopped", task)
       : advice("To earn with its spare time, run", "volunteer start");
   // Pause and Resume share an ID, so that the keyboard's focus passes from one to the other.
   if (paused) return button("toggle-pause", "Resume", () => command("resume"));
+  if (isHeldBack) return volunteerButton("paused");
   const pause = button("toggle-pause", "Pause", () => command("pause"));
   const snooze = button("snooze", "Pause for an hour", () => command("pause", { number: 1 }));
   return h("p", { class: "buttons" }, pause, snooze);
@@ -51,7 +52,7 @@ function details({ limits, disk_limit: diskLimit, messages }) {
   return h(
     "div",
     { class: "columns" },
-    panel("Limits", facts(...pairs, ["Disk", size(diskLimit * 1e9)]), advice("To change them, run", "config set")),
+    panel("Limits", facts(...pairs, ["Disk", size(diskLimit * 1e9)]), advice("To change them, see", "config show")),
     panel("Latest messages", facts(...lines)),
   );
 }
@@ -59,9 +60,10 @@ function details({ limits, disk_limit: diskLimit, messages }) {
 export function machine({ page, tasks }) {
   const never = { state: "stopped", detail: "this machine has not trained yet" };
   const isRunning = page.trainers.some((trainer) => trainer.state !== "stopped");
+  const isHeldBack = page.trainers.some((trainer) => trainer.state === "paused");
   show("machine-state", (page.trainers.length ? page.trainers : [never]).map(state));
-  update("machine-controls", [isRunning, page.paused, tasks.volunteer], () =>
-    controls(isRunning, page.paused, tasks.volunteer),
+  update("machine-controls", [isRunning, page.paused, tasks.volunteer, isHeldBack], () =>
+    controls(isRunning, page.paused, tasks.volunteer, isHeldBack),
   );
   update("machine-details", page, () => [
     !isHosted() && totals(page),

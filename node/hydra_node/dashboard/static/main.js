@@ -37,8 +37,19 @@ function showTrouble(source, error) {
   const errors = [...troubles.values()].filter(Boolean);
   const isDisconnected = errors.some((each) => each instanceof DisconnectedError);
   at("disconnected").hidden = !isDisconnected;
-  const texts = isDisconnected ? [] : [...errors.map((each) => each.message), ...(group?.problems ?? [])];
-  update("troubles", texts, () => [...new Set(texts)].map((text) => h("p", { class: "panel bad" }, capitalized(text))));
+  const messages = isDisconnected ? [] : [...new Set(errors.map((each) => each.message))];
+  update("troubles", [messages, group?.problems], () => [
+    messages.map((text) => h("p", { class: "panel bad" }, capitalized(text))),
+    // Many of a network's problems, such as a closed router, do not matter in one room. So only their start shows.
+    group?.problems?.map((text, index) =>
+      h(
+        "details",
+        { id: `problem-${index}`, class: "warning" },
+        h("summary", {}, capitalized(text.split(/[,;] |\. /)[0])),
+        capitalized(text),
+      ),
+    ),
+  ]);
 }
 
 /** Pass the data at `path` to `use` again and again, and at once after each change, until `signal` is aborted. */

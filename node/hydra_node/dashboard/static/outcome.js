@@ -36,7 +36,11 @@ function legend({ reference, sections }) {
 
 function tiles({ metric, model, overall, worst, reference, verdicts, sections }) {
   const scored = (name, score) =>
-    tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${count(score.rows)} rows`);
+    tile(
+      name,
+      figure(metric, score.value),
+      `${interval(metric, score)}, on ${count(score.rows)} ${score.rows === 1 ? "row" : "rows"}`,
+    );
   const changes = `classes and groups: ${count(verdicts.better ?? 0)} better, ${count(verdicts.worse ?? 0)} worse`;
   return [
     reference && scored(capitalized(`${metric} of ${reference}`), overall.change.reference),

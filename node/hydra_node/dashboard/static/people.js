@@ -175,7 +175,9 @@ export function computersPanel({ computers }, volunteering, members = []) {
   return panel(
     "Computers",
     table("Computers", [...COMPUTER_COLUMNS, ...(members.length > 0 ? memberColumns : [])], computers),
-    nothing("A confirmed person lends a laptop by opening their link on it, and pressing “Start computing”."),
+    nothing(
+      "For speech, a confirmed person lends a laptop by opening their link on it, and pressing “Start computing”.",
+    ),
     volunteering,
   );
 }

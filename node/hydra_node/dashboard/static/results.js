@@ -10,7 +10,7 @@ import { button, progress } from "./tasks.js";
 const FILE_INPUTS = {
   RECORDING: ["Or choose a recording", "audio/*"],
   PHOTO: ["Choose a photo", "image/*"],
-  "ROWS.csv": ["Choose a CSV file with rows", ".csv"],
+  "ROWS.csv": ["Or choose a CSV file with many rows", ".csv"],
   "ARRAYS.npy": ["Choose a NumPy file", ".npy"],
 };
 const MAX_RECORDING_MS = 120_000;
@@ -113,38 +113,47 @@ function recordButton(use) {
   return record;
 }
 
+/** Create the control for one of a table's columns: a menu for a category, and otherwise a line of text. */
+function cellControl({ names = [] }, index) {
+  const options = names.map((name) => h("option", { value: name }, name));
+  return h(options.length > 0 ? "select" : "input", { id: `try-cell-${index}` }, options);
+}
+
+const csvLine = (cells) => cells.map((cell) => `"${cell.replaceAll('"', '""')}"`).join(";");
+
 /** Create the box in which a model is tried. `inputs` are the placeholders of its script, such as ["TEXT"]. */
-function tryBox(number, inputs) {
+function tryBox(number, { inputs, input_columns: columns }) {
   const predict = (texts, files = []) =>
     startTask({ action: "predict", number, texts }, files).catch((error) =>
       show("try-answer", h("p", { class: "bad" }, error.message)),
     );
   const useFile = (file) => file && predict([], [["input", file]]);
   const field = (title, control) => h("div", { class: "field" }, h("label", { for: control.id }, title), control);
-  const answer = h("div", { id: "try-answer", "aria-live": "polite" });
-  const [title, accept] = FILE_INPUTS[inputs[0]] ?? [];
-  if (title) {
-    const picker = h("input", { id: "try-file", type: "file", accept, change: () => useFile(picker.files[0]) });
-    return panel(
-      "Try the model",
-      inputs[0] === "RECORDING" && h("p", {}, recordButton(useFile)),
-      field(title, picker),
-      answer,
-    );
-  }
-  const texts = inputs.map((_, index) => h("textarea", { id: `try-text-${index}`, dir: "auto", required: true }));
+  const [pickerTitle, accept] = FILE_INPUTS[inputs[0]] ?? [];
+  const picker = h("input", { id: "try-file", type: "file", accept, change: () => useFile(picker.files[0]) });
+  const textArea = (_, index) => h("textarea", { id: `try-text-${index}`, dir: "auto", required: true });
+  const controls = pickerTitle ? columns.map(cellControl) : inputs.map(textArea);
+  const titles = pickerTitle ? columns.map((each) => each.name) : ["Type a text", "Type the second text"];
   const submit = (event) => {
     event.preventDefault();
-    predict(texts.map((each) => each.value));
+    const values = controls.map((each) => each.value);
+    if (pickerTitle) useFile(new File([`${csvLine(titles)}\n${csvLine(values)}\n`], "your row"));
+    else predict(values);
   };
-  const fields = texts.map((each, index) => field(index === 0 ? "Type a text" : "Type the second text", each));
-  return panel("Try the model", h("form", { submit }, fields, h("button", {}, "Try it")), answer);
+  const fields = controls.map((each, index) => field(titles[index], each));
+  return panel(
+    "Try the model",
+    fields.length > 0 && h("form", { submit }, fields, h("button", {}, "Try it")),
+    inputs[0] === "RECORDING" && h("p", {}, recordButton(useFile)),
+    pickerTitle && field(pickerTitle, picker),
+    h("div", { id: "try-answer", "aria-live": "polite" }),
+  );
 }
 
 /** Show the box to try a job's model once that is prepared, and the latest answer. */
 export function showTryBox(number, tasks) {
-  const inputs = tasks[`model-${number}`]?.inputs;
-  if (inputs?.length > 0) update("job-try", inputs, () => tryBox(number, inputs));
+  const model = tasks[`model-${number}`];
+  if (model?.inputs?.length > 0) update("job-try", model.inputs, () => tryBox(number, model));
   if (!at("try-answer")) return;
   const task = tasks[`predict-${number}`];
   update("try-answer", task, () => [

@@ -226,7 +226,7 @@ export class ReviewPage {
       { class: "panel", "data-state": state },
       h("div", { class: "row spread" }, labels, canChange && buttons),
       contents(item),
-      canChange && forms.length > 0 && h("details", {}, h("summary", {}, "Correct"), forms),
+      canChange && forms.length > 0 && h("details", {}, h("summary", {}, "Make a correction"), forms),
     );
   }
 

@@ -85,6 +85,7 @@ function showError(form, error) {
   culprit.ariaInvalid = "true";
   const message = h("p", { class: "field-error", role: "alert" }, capitalized(text));
   culprit.closest(".field").append(message);
+  culprit.focus({ preventScroll: true });
   message.scrollIntoView({ block: "center" });
 }
 
@@ -120,7 +121,9 @@ export function showFormTask(form, name, task) {
         "column-names",
         task.columns.map((value) => h("option", { value })),
       );
-    return !hasFailed && progress(name, task);
+    if (!hasFailed) return progress(name, task);
+    const goOn = () => startTask({ ...task.action, accepts_warnings: true });
+    return task.result.has_warnings && [notes(name, task), button("go-on", "Start anyway", goOn, { kind: "plain" })];
   });
 }
 

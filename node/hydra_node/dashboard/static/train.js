@@ -43,7 +43,7 @@ function choiceCard(name, choice, planned, plan) {
     "li",
     { class: "panel" },
     h("h3", {}, name),
-    h("p", { class: "value" }, `About ${duration(Math.max(60, seconds))}`),
+    h("p", { class: "value" }, seconds < 60 ? "Under a minute" : `About ${duration(seconds)}`),
     nothing(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
     h(
       "p",
@@ -101,6 +101,7 @@ export function train({ page, tasks, group }) {
   const hasPlan = Boolean(task?.result.plan);
   offerCampaigns(page.campaigns);
   form.hidden = hasPlan;
+  form.classList.toggle("starting", isAwaitingJob && task.action.action === "train");
   showFormTask(form, "train", task);
   update("train-plan", [task, group?.choices], () => hasPlan && planPanel(task, group?.choices ?? []));
   update(

@@ -20,7 +20,7 @@ export function validationMetric({ metric, value, step, baseline }) {
   return {
     name,
     value: format(value),
-    step: `best at step ${count(step)}`,
+    step: step === 0 ? "before training" : `best at step ${count(step)}`,
     baseline: baseline && `baseline ${format(baseline.value)}`,
   };
 }
@@ -37,11 +37,12 @@ function metricTile({ validation, holds_out_data: holdsOutData }) {
   return tile(`Validation ${name}`, value, details.filter(Boolean).join(" · "));
 }
 
-function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
+function timeTile({ progress, ended, is_canceled: isCanceled, ended_at: endedAt, work_end: deadline }) {
   const timeLeft = (value, ...note) => tile("Time left", value, note);
   const isComplete = progress.certified === progress.steps;
   if (ended) return timeLeft(isComplete ? "Done" : "Ended", !isHosted() && when(endedAt));
   if (isComplete) return timeLeft("Trained", isHosted() ? "the last checks follow" : "pay and refund follow");
+  if (isCanceled) return timeLeft("Stopped", "the last checks take a few minutes");
   if (progress.stalled_at) return timeLeft("Stalled", "since ", when(progress.stalled_at));
   if (progress.end_at) return timeLeft(until(progress.end_at), "until ", when(progress.end_at));
   return timeLeft("–", isHosted() ? "known after the first steps" : ["deadline ", when(deadline)]);
@@ -70,7 +71,7 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
   ];
   const verdict = h("p", { class: hasFailed ? "bad" : "" }, h("strong", {}, `${capitalized(conclusion)}.`));
   const figures = scores.map((line) => nothing(line));
-  if (!results) return panel("Beside what is free", verdict, figures);
+  if (!results) return panel("A simple model, for comparison", verdict, figures);
   const warnings = caveats.map((each) => h("p", { class: "warning" }, `${capitalized(each)}.`));
   const details = h("details", { id: "all-scores" }, h("summary", {}, "All figures"), figures);
   return [

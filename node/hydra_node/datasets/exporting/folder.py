@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting import card, tables
 from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.readers.values import defuse_formula, name_of
@@ -40,6 +41,17 @@ def export_folder(data: DatasetReader, folder: Path) -> None:
         if data.has_recordings:
             _write_recordings(data, rows, folder / name, provenance)
     (folder / "README.md").write_text(card.describe(data, splits), encoding="utf-8", newline="\n")
+
+
+def export_csv(data: DatasetReader, path: Path) -> None:
+    """Write a table or texts as one CSV file that Excel opens. Raises InvalidDataError for any other data."""
+    if not all(column.kind in ("text", "number", "category") for column in data.columns):
+        raise InvalidDataError("only texts and tables fit into a CSV file", remedy="name a folder instead")
+    with path.open("w", encoding="utf-8-sig", newline="") as file:  # without the mark, Excel guesses the encoding
+        writer = csv.writer(file)
+        writer.writerow(defuse_formula(column.name) for column in data.columns)
+        for row in data:
+            writer.writerow(_format_cell(column, row[column.name], is_prompt=False) for column in data.columns)
 
 
 def _choose_splits(data: DatasetReader) -> dict[str, Sequence[int]]:

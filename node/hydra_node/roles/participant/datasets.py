@@ -26,7 +26,7 @@ from hydra_node.system.terminal import pluralize
 
 T = TypeVar("T")
 PULL_TIMEOUT = 3600.0
-_WRITERS = {"": exporting.export_folder, ".parquet": exporting.export_parquet}
+_WRITERS = {"": exporting.export_folder, ".parquet": exporting.export_parquet, ".csv": exporting.export_csv}
 
 
 def reachable_chain(session: Session) -> ChainClient | None:
@@ -87,14 +87,14 @@ def export(session: Session, dataset: str, path: Path) -> int:
     """Download a dataset, save it at `path`, and return its number of items. See `Dataset.export`."""
     write_files = _WRITERS.get(path.suffix.lower())
     if write_files is None:
-        raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet")
+        raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .csv")
     cid = Cid.parse(dataset)
 
     def write(ipfs: IpfsClient) -> int:
         data = open_dataset(ipfs, cid)
         session.report(Busy("waiting for the download"))
         ipfs.pin(cid, timeout=PULL_TIMEOUT)
-        session.report(Busy(f"writing {path}"))
+        session.report(Busy(f"writing {path.name}"))
         write_files(data, temporary)
         return len(data)
 

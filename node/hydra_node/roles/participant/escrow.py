@@ -108,5 +108,5 @@ async def wait_for_committee(client: ChainClient, job_id: int, report: Listener)
     if not job.started_at and not job.ended_at:
         text = f"waiting for validators to accept, until {format_timestamp(job.form_by)} at the latest"
         report(Notice(text, Topic.WAITING_FOR_COMMITTEE, job=job_id))
-        report(Busy("waiting for validators to fetch and check it"))
+        report(Busy("waiting for the network to fetch and check it"))
     await lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started")

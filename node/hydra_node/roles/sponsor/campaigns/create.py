@@ -278,7 +278,7 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
             f"an uninvited contributor pays {amount(terms.stranger_fee)} or more a submission, and earns no bonus"
         )
     session.note(
-        f"it is open for {format_wait(offer.duration)}; the pay and your dataset follow within "
+        f"it is open for {format_wait(offer.duration)}; after that, the last checks take up to "
         f"about {format_wait(seconds_until_pay(client, offer))}"
     )
     if any(policy.reference_counts) and not has_private_reference(client, policy):

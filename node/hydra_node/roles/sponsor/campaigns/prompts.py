@@ -74,7 +74,7 @@ def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, deta
     """
     sources = _find_supplied(table, view.columns)
     if not (sources or reference):
-        remedy = "give it the heading 'sentence', or save the sentences in a .txt file, one on each line"
+        remedy = "give it the heading 'sentence', name it with --text, or save a .txt file with one on each line"
         raise InvalidDataError(f"{table.name} has no column of sentences", remedy=remedy)
     check_supplied(view.columns, sources)
     supplied = [replace(_unbounded(each), name=sources[each.name]) for each in view.columns if each.name in sources]

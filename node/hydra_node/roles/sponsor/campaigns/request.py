@@ -100,7 +100,10 @@ class CampaignRequest(Options):
 
         for code in self.languages:
             if not re.fullmatch("[a-z]{2,3}", code):
-                raise InvalidOptionError(f"invalid --language {code!r}", expected="an ISO 639 code, such as sw or mdw")
+                raise InvalidOptionError(
+                    f"invalid --language {code!r}",
+                    expected="two or three letters, as in en or sw",
+                )
         check_source("reference", self.reference)
         check_source("prompts", self.prompts)
         if self.hours and not self.has_prompts:

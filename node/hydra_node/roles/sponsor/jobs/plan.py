@@ -161,18 +161,18 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
-        report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
+        report(Busy("preparing the model"))
         with _preparing_validation(ipfs, request, draft) as finish_validation:
             program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
             program_cid = ipfs.add(folder)
-            report(Busy("waiting for the free baseline"))
+            report(Busy("fitting a simple model to compare with"))
             prepared = finish_validation()
         other_sizes, defaults = draft.other_sizes, draft.defaults
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
         # 3. Run the program as a trainer would, for its first gradient and its speed.
-        report(Busy("waiting for the first gradient"))
+        report(Busy("measuring the speed of training"))
         samples = open_samples(ipfs, program)
         deque(samples.scan(program.spec), maxlen=0)  # reading a sample checks it
         train, validation = samples.split(program.spec)

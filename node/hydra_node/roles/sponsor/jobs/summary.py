@@ -122,7 +122,7 @@ def _show(
         **figures,
     )
     report(event)
-    if baseline and (weak_start := warn_of_weak_start(baseline, is_paid=is_paid)):
+    if baseline and (weak_start := warn_of_weak_start(baseline, is_paid=is_paid and not plan.is_hosted)):
         report(Notice(weak_start))
     for risk in filter(None, map(lines.get, _RISKS)):
         report(Notice(f"warning: {risk}"))
