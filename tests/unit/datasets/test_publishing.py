@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from hydra_node.datasets import audio, campaign_manifest, exporting, items, sharded
 from hydra_node.datasets.campaign_manifest import CheckResult, Correction, Manifest, ManifestEntry, RowCheck
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.datasets.splitting import split_dataset
@@ -185,3 +186,14 @@ def test_a_model_does_not_read_the_provenance_of_an_exported_table(tmp_path: Pat
     exporting.export_folder(sharded.open_dataset(store, campaign_manifest.save(store, manifest)), tmp_path / "out")
     assert len(set(pq.read_table(tmp_path / "out" / "train.parquet")["contributor_id"].to_pylist())) == 2
     assert [column.name for column in create(tmp_path / "out")[0].used_columns()] == ["size", "color", "label"]
+
+
+def test_a_table_is_also_written_for_excel(tmp_path: Path) -> None:
+    rows = [f"{number - 1.5},{['Ẹ̀pà', '=1+1'][number % 2]}" for number in range(30)]
+    (tmp_path / "leaves.csv").write_text("\n".join(["length,label", *rows]), encoding="utf-8")
+    store = Memory()
+    exporting.export_csv(create(store, tmp_path / "leaves.csv"), tmp_path / "out.csv")
+    written = (tmp_path / "out.csv").read_text(encoding="utf-8").splitlines()
+    assert written[:3] == ["\ufefflength,label", "-1.5,Ẹ̀pà", "-0.5,'=1+1"] and len(written) == 31
+    with pytest.raises(InvalidDataError, match="only texts and tables"):
+        exporting.export_csv(collect(store, columns_of(tmp_path / "clips", "dialect"), [1]), tmp_path / "clips.csv")
