@@ -192,7 +192,7 @@ def test_a_table_is_also_written_for_excel(tmp_path: Path) -> None:
     rows = [f"{number - 1.5},{['Ẹ̀pà', '=1+1'][number % 2]}" for number in range(30)]
     (tmp_path / "leaves.csv").write_text("\n".join(["length,label", *rows]), encoding="utf-8")
     store = Memory()
-    exporting.export_csv(create(store, tmp_path / "leaves.csv"), tmp_path / "out.csv")
+    exporting.export_csv(create(tmp_path / "leaves.csv")[0], tmp_path / "out.csv")
     written = (tmp_path / "out.csv").read_text(encoding="utf-8").splitlines()
     assert written[:3] == ["\ufefflength,label", "-1.5,Ẹ̀pà", "-0.5,'=1+1"] and len(written) == 31
     with pytest.raises(InvalidDataError, match="only texts and tables"):
