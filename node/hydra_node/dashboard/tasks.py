@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction, Train
+from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction, Predict, Train
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.system import filesystem, supervisor
@@ -162,11 +162,14 @@ class TaskRunner:
             uploads: A folder of files that becomes the task's. Without it, the task keeps the files that it has.
 
         Raises:
-            HydraError: The last action of this kind is still running, or a job's plan is not the current one.
+            HydraError: The last action of this kind is still running, or a job's plan is not the current one. Only a
+                prediction stops the one before it.
         """
         task = SavedTask(filesystem.private_directory(self.folder / action.task_name))
         status = task.status()
-        if status and status.state is TaskState.RUNNING:
+        if isinstance(action, Predict):  # refused, it would leave the page showing the last answer for the new input
+            supervisor.stop(task.worker_file)
+        elif status and status.state is TaskState.RUNNING:
             raise HydraError("this is already under way", remedy="wait for it, or cancel it")
         if not isinstance(action, Train):
             action = msgspec.structs.replace(action, request_id=secrets.token_hex(8))

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from hydra_node.dashboard import tasks
-from hydra_node.dashboard.actions import OUTPUT, Predict
+from hydra_node.dashboard.actions import OUTPUT, ExportDataset, Predict
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.system import supervisor
@@ -84,8 +84,6 @@ def test_a_task_goes_on_after_everything_was_killed(tmp_path: Path) -> None:
     settings = {"HYDRA_HOME": str(tmp_path / "home")}
     runner, task = TaskRunner(tmp_path, settings), SavedTask(tmp_path / "predict-1")
     runner.start(Predict(number=1), tmp_path / "upload")
-    with pytest.raises(HydraError, match="already under way"):
-        runner.start(Predict(number=1))
     request_id = task.action().request_id
     os.kill(supervisor.find(task.worker_file, object).process.pid, signal.SIGKILL)
 
@@ -99,3 +97,20 @@ def test_a_task_whose_workers_die_fails_in_the_end(tmp_path: Path, monkeypatch: 
     runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
     runner.start(Predict(number=1, texts=["a"]))
     assert "stopped unexpectedly" in wait_for_end(runner, SavedTask(tmp_path / "predict-1")).error
+
+
+def test_an_action_that_is_under_way_is_not_begun_twice(tmp_path: Path) -> None:
+    (tmp_path / "dataset-1").mkdir()
+    SavedTask(tmp_path / "dataset-1").save(ExportDataset(number=1))
+    with pytest.raises(HydraError, match="already under way"):
+        TaskRunner(tmp_path, {}).start(ExportDataset(number=1))
+
+
+def test_a_second_try_is_answered_in_place_of_the_first(tmp_path: Path) -> None:
+    install_model(tmp_path, ECHO)
+    runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
+    for text in ("habari", "kwaheri"):
+        (tmp_path / "upload" / "input").mkdir(parents=True)
+        (tmp_path / "upload" / "input" / "text").write_text(text)
+        runner.start(Predict(number=1), tmp_path / "upload")
+    assert "kwaheri" in wait_for_end(runner, SavedTask(tmp_path / "predict-1")).result["answer"].lower()

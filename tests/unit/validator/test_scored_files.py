@@ -22,7 +22,7 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, parse_wants
 from hydra_node.roles.contributor.workflow import warn_of_languages
 from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
-from hydra_node.roles.sponsor.campaigns.reference import note_duplicates
+from hydra_node.roles.sponsor.campaigns.reference import note_duplicates, note_unchecked
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.commands import save
 
@@ -172,6 +172,15 @@ def test_duplicates_in_the_reference_are_reported(tmp_path: Path, capsys: pytest
     campaign = campaign_of(reference)
     note_duplicates(print, campaign.view, campaign.reference)
     assert "has 30 duplicates" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("last", ["birch", "brich"])
+def test_a_class_with_one_example_is_reported(tmp_path: Path, last: str) -> None:
+    rows = [{"size": size, "label": label} for size, label in enumerate(["oak", "birch"] * 15 + [last])]
+    campaign, notes = campaign_of(write_lines(tmp_path / "a.jsonl", rows)), list[str]()
+    note_unchecked(notes.append, campaign.view, campaign.reference, ())
+    warnings = [note for note in notes if note.startswith("WARNING")]
+    assert ["brich" in each for each in warnings] == ([True] if last == "brich" else [])
 
 
 @pytest.mark.parametrize("is_declared", [False, True])

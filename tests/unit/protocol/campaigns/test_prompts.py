@@ -108,5 +108,5 @@ def test_an_answer_needs_a_posted_prompt() -> None:
 
 
 def test_a_sponsor_without_examples_is_told_what_to_do() -> None:
-    with pytest.raises(HydraError, match="answer at least one prompt yourself"):
+    with pytest.raises(HydraError, match="answer one yourself"):
         CampaignRequest(prompts="sentences.txt", reward=100)

@@ -145,7 +145,7 @@ def test_a_laptop_takes_fifty_hours_in_submissions_of_five_clips() -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "reason"), [({}, "needs sentences"), ({"prompts": "a.txt", "languages": ["Yoruba"]}, "ISO 639")]
+    ("options", "reason"), [({}, "needs sentences"), ({"prompts": "a.txt", "languages": ["Yoruba"]}, "en or sw")]
 )
 def test_an_incomplete_request_is_refused(options: dict[str, Any], reason: str) -> None:
     with pytest.raises(HydraError, match=reason):

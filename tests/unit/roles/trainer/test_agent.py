@@ -77,7 +77,7 @@ async def test_a_follower_stays_until_the_lots_for_a_large_model_are_drawn(
     spec = vars(trainer.job)["spec"] = trainer.job.spec.replace(frozen_bytes=2 * 10**9)
     waiting = SimpleNamespace(has_work=False, duration=86_400)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: waiting)
-    trainer._client.rpc = SimpleNamespace(host_key=bytes(32))  # where any pay will do, but not none at all
+    vars(trainer._client)["rpc"] = SimpleNamespace(host_key=bytes(32))  # where any pay will do, but not none at all
     monkeypatch.setattr(JobFinder, "seat_elsewhere", AsyncMock(return_value=8))
     sleep = AsyncMock()
     monkeypatch.setattr(agent, "asyncio", SimpleNamespace(sleep=sleep))

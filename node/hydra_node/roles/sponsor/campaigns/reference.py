@@ -1,5 +1,6 @@
 """A campaign's reference set: the models that compare items with it, and advice about it."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,8 @@ _BLIND_SPOTS = {
     "image": ("whether a photo is the contributor's own, or was generated",),
     "audio": ("whose voice a recording holds, or whether it was generated", "speech from music or another language"),
 }
+_COMMON_CLASS = 10
+"""Beside a class with so many examples, one with a single example is probably a typing error."""
 
 
 def plan_checks(
@@ -108,6 +111,10 @@ def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declare
         note(f"languages: {', '.join(abstention.languages)}; to accept another, pass --language")
     if thin:
         note(f"classes with too few examples to be checked: {abbreviate(thin, 30)}")
+    counts = Counter(map(view.label, reference))
+    lone = [name for label, name in enumerate(view.class_names) if counts[label] == 1]
+    if lone and max(counts.values()) >= _COMMON_CLASS:
+        note(f"WARNING: only one example has the class {abbreviate(lone, 30)}; if it is misspelled, correct the file")
     if further:
         note(f"languages that cannot be fully checked: {', '.join(further)}")
     if view.unchecked_columns:
