@@ -28,6 +28,8 @@ log = logging.getLogger(__name__)
 MAX_CONNECTIONS = 2048
 BACKLOG = 2048
 """Connections that may wait to be accepted. Any further one loses its first packets, and may be closed as silent."""
+ACCEPT_BURST = 32
+"""Connections accepted in one turn of the event loop. With one a turn, a busy server would fall behind a flood."""
 MAX_REQUESTS = 2 * MAX_CONNECTIONS
 """Limit on the requests in progress, which outlive a client that hangs up."""
 MAX_CALLER_REQUESTS = 32
@@ -191,32 +193,41 @@ class WebServer:
     async def _accept(
         self, listener: socket.socket, server: web.Server, tls: ssl.SSLContext | None, tasks: TaskOwner
     ) -> None:
-        """Accept connections until canceled, and keep at most `MAX_CONNECTIONS` of them open.
-
-        Beyond that number, the client that holds the most connections loses the one that it has used least recently.
-        A client that floods the server therefore closes its own connections, and not those of others.
-        """
+        """Accept connections until canceled."""
         while True:
             try:
-                client, address = await asyncio.get_running_loop().sock_accept(listener)
+                accepted = [await asyncio.get_running_loop().sock_accept(listener)]
             except OSError as error:
                 log_refusal(log, "failed to accept a connection: %s", error)
                 await asyncio.sleep(1.0)  # typically out of file descriptors
                 continue
+            with contextlib.suppress(OSError):  # no more are queued; a lasting error shows in the next round
+                while len(accepted) < ACCEPT_BURST:
+                    accepted.append(listener.accept())
             self._sockets = {each: subnet for each, subnet in self._sockets.items() if each.fileno() >= 0}
-            self._sockets[client] = subnet_of(address[0])
-            if len(self._sockets) > MAX_CONNECTIONS:
-                largest, _ = Counter(self._sockets.values()).most_common(1)[0]
-                oldest = next(each for each, subnet in self._sockets.items() if subnet == largest)
-                del self._sockets[oldest]
-                with contextlib.suppress(OSError):  # already disconnected
-                    oldest.shutdown(socket.SHUT_RDWR)
-            tasks.start(self._connect(client, server, tls))
-            await asyncio.sleep(0)  # sock_accept does not yield while connections are queued
+            for client, address in accepted:
+                self._count(client, subnet_of(address[0]))
+                tasks.start(self._connect(client, server, tls))
+            await asyncio.sleep(0)  # sock_accept may not yield while connections are queued
+
+    def _count(self, client: socket.socket, subnet: str) -> None:
+        """Count a new connection, and keep at most `MAX_CONNECTIONS` open.
+
+        Beyond that number, the client that holds the most connections loses the one that it has used least recently.
+        A client that floods the server therefore closes its own connections, and not those of others.
+        """
+        self._sockets[client] = subnet
+        if len(self._sockets) > MAX_CONNECTIONS:
+            largest, _ = Counter(self._sockets.values()).most_common(1)[0]
+            oldest = next(each for each, key in self._sockets.items() if key == largest)
+            del self._sockets[oldest]
+            with contextlib.suppress(OSError):  # already disconnected
+                oldest.shutdown(socket.SHUT_RDWR)
 
     async def _connect(self, client: socket.socket, server: web.Server, tls: ssl.SSLContext | None) -> None:
         """Hand a connection to aiohttp, which would wait for its first request without a limit."""
         loop = asyncio.get_running_loop()
+        client.setblocking(False)
         handler = _Connection(
             server,
             loop=loop,

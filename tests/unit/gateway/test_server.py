@@ -8,6 +8,7 @@ import datetime
 import hashlib
 import itertools
 import json
+import select
 import socket
 import ssl
 import sys
@@ -223,6 +224,23 @@ async def test_a_whole_class_connects_while_the_server_is_busy() -> None:
         with contextlib.ExitStack() as held:
             for _ in range(300):  # these calls block the event loop, so the server accepts none of them
                 held.enter_context(socket.create_connection(("127.0.0.1", port), timeout=5))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems cap the queue of connections at about 128")
+def test_a_newcomer_does_not_wait_a_turn_of_the_loop_for_each_queued_connection() -> None:
+    async def count_turns() -> int:
+        async with serving() as (_, port):
+            with contextlib.ExitStack() as held:
+                queued = [held.enter_context(socket.create_connection(("127.0.0.1", port), 5)) for _ in range(300)]
+                newcomer = queued[-1]
+                newcomer.sendall(b"GET /subnet HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                for turn in range(1000):
+                    if select.select([newcomer], [], [], 0)[0]:
+                        return turn
+                    await asyncio.sleep(0)
+        return 1000
+
+    assert tasks.run(count_turns()) < 100  # on a busy host, each turn serves a whole class
 
 
 async def test_personal_data_cannot_be_signed_until_the_visitor_keeps_it() -> None:
