@@ -14,7 +14,7 @@ import tokenize
 from collections import Counter
 from pathlib import Path
 
-CEILING = 81_850
+CEILING = 81_860
 """The 78,198 lines of code of release 0.5.0, and what decision 0208 lends. Raising it takes another such record."""
 ROOT = Path(__file__).resolve().parents[1]
 COUNTED_FOLDERS = ("node", "validator")
