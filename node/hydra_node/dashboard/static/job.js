@@ -10,6 +10,8 @@ import { besideOthers, modelPanel, showTryBox } from "./results.js";
 import { button } from "./tasks.js";
 import { assessment, curves, tiles } from "./training.js";
 
+const NOTHING_SAVED = "No model has been saved yet. None is ready before the last checks end, in five minutes or more.";
+
 const part = (name, data, render) => update(`job-${name}`, data, render);
 
 /** Empty the page while another job loads. */
@@ -40,9 +42,10 @@ function trainingJob(page, tasks, group) {
   // The style sheet puts first whom the job waits for, then its curves, and in the end its result.
   const stage = progress.certified === 0 ? "waiting" : "training";
   at("job-page").dataset.stage = isTraining ? stage : "trained";
-  const question = "Stop training? You keep the best model so far.";
+  const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
+  const question = `Stop training? ${hasCheckpoint ? "You keep the best model so far." : NOTHING_SAVED}`;
   const stop = () => button("stop", "Stop training", () => command("cancel", { number }), { question, kind: "plain" });
-  part("actions", isTraining, () => isHosted() && isTraining && h("p", { class: "buttons" }, stop()));
+  part("actions", [isTraining, question], () => isHosted() && isTraining && h("p", { class: "buttons" }, stop()));
   part(
     "people",
     [isTraining, group?.computers, group?.own_trainer, tasks.volunteer],
@@ -53,7 +56,6 @@ function trainingJob(page, tasks, group) {
     page.outcome && outcome(page.outcome, "Results by group"),
   ]);
   showTryBox(number, tasks);
-  const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
   part("model", [hasCheckpoint, page.model, model], () => (hasCheckpoint || model?.error) && modelPanel(page, model));
   part("others", [page.scored_jobs, comparison], () => besideOthers(number, page.scored_jobs, comparison));
   part("curves", page.curves, () => curves(page));
