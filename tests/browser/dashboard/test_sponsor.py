@@ -113,7 +113,8 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-audits")).to_contain_text("signatures checked. Validators are paid to replay a secret 10")
     for account in (trainers.A, trainers.B):
         expect(page.locator("#job-audits")).to_contain_text(trainers.wallet(account).address[:6])
-    expect(page.locator("#job-curves canvas").first).to_be_in_viewport(ratio=1)
+    # Once a job has ended, its model comes before its curves.
+    expect(page.locator("#job-try h2, #job-model h2").first).to_be_in_viewport(ratio=1)
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
     if width > 360:  # the archive is then ready for the phone
         page.get_by_role("button", name="Prepare the model").click()
