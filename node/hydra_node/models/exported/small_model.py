@@ -109,7 +109,7 @@ def apply_layer(values: Any, weight: Any, bias: Any) -> Any:
     windows = np.lib.stride_tricks.sliding_window_view
     if weight.ndim == 4:
         patches = windows(np.pad(values, [(0, 0), (0, 0), (1, 1), (1, 1)]), (3, 3), axis=(2, 3))
-        return np.einsum("nchwij,ocij->nohw", patches, weight, optimize=True) + bias[:, None, None]
+        return np.einsum("nchwij,ocij->nohw", patches, weight, optimize=True) + bias[:, np.newaxis, np.newaxis]
     if values.ndim == 4:
         values = windows(values, (2, 2), axis=(2, 3))[:, :, ::2, ::2].max(axis=(4, 5))
     return values.reshape(len(values), -1) @ weight.T + bias
