@@ -55,7 +55,18 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
         return None
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
-        """Do the work in a task's `folder`, and return the result as JSON values. Raises HydraError."""
+        """Carry out what the organizer has asked for on the dashboard. Every subclass implements this method.
+
+        Args:
+            client: The organizer's connection to the network.
+            folder: The directory that holds the uploaded files, and receives the output.
+
+        Returns:
+            The result for the dashboard to show, as JSON values.
+
+        Raises:
+            HydraError: The action has failed, for a reason that the dashboard shows.
+        """
         raise NotImplementedError
 
 

@@ -13,7 +13,7 @@ from hydra_node.roles.sponsor import escrow
 
 
 class CommandKind(StrEnum):
-    """What a `PageCommand` does."""
+    """The operations that the dashboard carries out within one request, such as pausing the trainer."""
 
     PAUSE = auto()
     RESUME = auto()

@@ -244,7 +244,7 @@ def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | Non
 
 
 def _as_outcome(view: ChainView, assessment: Assessment) -> Outcome:
-    """Return an assessment in the form of results on a test set, with the name of each speaker whom the host knows."""
+    """Convert a job's validation results to the format of test results, with known speakers' names for pseudonyms."""
     names = {pseudonym(view.reviews.network, account): name for account, name in view.names.items()}
     slices = []
     for part in (*assessment.voices[1:], *assessment.classes):

@@ -52,7 +52,7 @@ def spare_resources(folder: HostFolder, client: ChainClient) -> HostResources:
 
 @dataclass(kw_only=True)
 class SupervisedProcess(ABC):
-    """A process of a host that is started again whenever it exits.
+    """A child process of a hosted network, such as its validator, which is restarted whenever it exits.
 
     Attributes:
         is_ready: Whether the process runs, and has said that it can work.
@@ -108,7 +108,7 @@ class OrganizerPage(SupervisedProcess):
     folder: HostFolder
 
     async def run(self) -> None:
-        """Wait until `host start` has made the owner a member, and then keep the page running until canceled."""
+        """Keep the organizer's dashboard running until canceled, once the host's owner has joined the network."""
         while not self._has_owner_joined():  # noqa: ASYNC110  another process writes the owner's settings
             await asyncio.sleep(CHECK_SECONDS)
         await super().run()

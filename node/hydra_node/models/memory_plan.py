@@ -88,7 +88,7 @@ class MemoryPlanner:
         self._recomputing: dict[int, Graphs] = {}
 
     def fastest(self, parameters: int, budget: Budget) -> MemoryPlan:
-        """Return the fastest plan that fits, for a model with that many trainable `parameters`.
+        """Return the fastest way to train within the memory `budget`, given the number of trainable `parameters`.
 
         Raises:
             InvalidRequestError: No plan fits.

@@ -185,7 +185,13 @@ class Session:
         return self.given_password
 
     def unlock(self) -> Wallet:
-        """Load the member's key, or unlock the wallet. Raises WalletNotFoundError, HydraError, WrongPasswordError."""
+        """Load the key that signs transactions: the member's key file if there is one, and otherwise the wallet.
+
+        Raises:
+            WalletNotFoundError: The wallet does not exist.
+            WrongPasswordError: The password does not unlock the wallet.
+            HydraError: The key cannot be loaded for another reason.
+        """
         if file := self.key_file:
             # `ChainClient.command` repeats the name in the commands that it suggests.
             return replace(MemberKeys(file.parent).load(self.wallet_name), name=self._name_to_pass)

@@ -322,7 +322,7 @@ class WebServer:
 
     @cached_property
     def _files(self) -> dict[str, bytes]:
-        """The contents of the static files by name, so that the path of a request never reaches the file system."""
+        """Return each static file's bytes by its relative path, so that no request's path reaches the file system."""
         found = [path for path in self._folder.rglob("*") if path.suffix in _TYPES]
         return {path.relative_to(self._folder).as_posix(): path.read_bytes() for path in found}
 

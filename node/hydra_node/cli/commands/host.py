@@ -98,7 +98,7 @@ def status(client: Client, output: Output) -> None:
 
 def invite(
     uses: Annotated[int, typer.Option(help="How many computers may join with the link.")] = DEFAULT_USES,
-    credits: Annotated[str, typer.Option(help="Credits for each of them.")] = str(DEFAULT_CREDITS),  # noqa: A002
+    credits: Annotated[str, typer.Option(help="Credits for each of them.")] = str(DEFAULT_CREDITS),  # noqa: A002  names the option
     people: Annotated[int, typer.Option(help="How many people may join the page with it.")] = DEFAULT_PLACES,
     by_address: ByAddressOption = False,
     *,
