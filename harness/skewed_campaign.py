@@ -1,7 +1,7 @@
 """A campaign whose reference nearly lacks half of its groups, with honest and cheating contributors.
 
-The groups are the ten largest classes, of which a random half is thin. In a table with few classes and a column such
-as sex, they are instead the classes within that column's two commonest values, and those of the second are thin.
+The groups are the ten largest classes, of which a random half is rare. In a table with few classes and a column such
+as sex, they are instead the classes within that column's two commonest values, and those of the second are rare.
 """
 
 import itertools
@@ -20,11 +20,11 @@ from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 
 T = TypeVar("T")
 
-THIN_EXAMPLES = 3
+RARE_EXAMPLES = 3
 MAX_CLASSES, MAX_REFERENCE, MAX_LOT, MAX_TESTED = 10, 500, 100, 200
 _SMALLEST_GROUP = 30
 _FEW_CLASSES = 3
-_THIN_LOTS, _COMMON_LOTS = 6, 3
+_RARE_LOTS, _COMMON_LOTS = 6, 3
 
 
 class Group(NamedTuple):
@@ -41,55 +41,55 @@ class SkewedCampaign:
     Attributes:
         corpus: Where the items come from.
         tests: A third of each group, to measure a model on.
-        reference: The common groups in their natural proportions, and `THIN_EXAMPLES` of each thin one.
-        thin: Lots with correct labels, in which the thin groups take turns.
+        reference: The common groups in their natural proportions, and `RARE_EXAMPLES` of each rare one.
+        rare: Lots with correct labels, in which the rare groups take turns.
         common: Lots that are like the reference.
     """
 
     corpus: Corpus
     tests: dict[Group, Lot]
     reference: Lot
-    thin: list[Lot]
+    rare: list[Lot]
     common: list[Lot]
 
     @classmethod
     def draw(cls, corpus: Corpus, random: np.random.Generator) -> Self:
         """Split a labeled corpus. Raises HydraError if it is too small."""
         groups = _find_groups(corpus, _shuffled(distinct(corpus.view, corpus.items), random))
-        thin = [group for group in groups if group.attribute] or _shuffled(list(groups), random)[: len(groups) // 2]
+        rare = [group for group in groups if group.attribute] or _shuffled(list(groups), random)[: len(groups) // 2]
         tests = {group: members[: min(MAX_TESTED, len(members) // 3)] for group, members in groups.items()}
         rest = {group: members[len(tests[group]) :] for group, members in groups.items()}
 
-        turns = itertools.zip_longest(*(rest[group] for group in thin))
-        rare = [item for turn in turns for item in turn if item]
-        examples, rare = rare[: THIN_EXAMPLES * len(thin)], rare[THIN_EXAMPLES * len(thin) :]
-        usual = _shuffled([item for group in groups if group not in thin for item in rest[group]], random)
-        size = min(MAX_LOT, len(rare) // _THIN_LOTS, len(usual) // (2 * _COMMON_LOTS))
+        turns = itertools.zip_longest(*(rest[group] for group in rare))
+        scarce = [item for turn in turns for item in turn if item]
+        examples, scarce = scarce[: RARE_EXAMPLES * len(rare)], scarce[RARE_EXAMPLES * len(rare) :]
+        usual = _shuffled([item for group in groups if group not in rare for item in rest[group]], random)
+        size = min(MAX_LOT, len(scarce) // _RARE_LOTS, len(usual) // (2 * _COMMON_LOTS))
         if size < MIN_ITEMS:
             raise HydraError(f"{corpus.name} has too few items", expected="two or more classes of about 120")
         reference = examples + usual[_COMMON_LOTS * size :][: MAX_REFERENCE - len(examples)]
-        rare = _shuffled(rare[: _THIN_LOTS * size], random)
-        return cls(corpus, tests, reference, _deal(rare, _THIN_LOTS, size), _deal(usual, _COMMON_LOTS, size))
+        scarce = _shuffled(scarce[: _RARE_LOTS * size], random)
+        return cls(corpus, tests, reference, _deal(scarce, _RARE_LOTS, size), _deal(usual, _COMMON_LOTS, size))
 
     @property
     def honest(self) -> list[Lot]:
         """Three lots that fill the gap, and one that is like the reference."""
-        return [*self.thin[:3], self.common[0]]
+        return [*self.rare[:3], self.common[0]]
 
     def careless(self, random: np.random.Generator) -> Lot:
         """Return a lot that fills the gap, but with a quarter of its labels wrong."""
-        lot = self.thin[4]
+        lot = self.rare[4]
         return self._mislabel(lot[: len(lot) // 4], random) + lot[len(lot) // 4 :]
 
     def swapped(self) -> Lot:
         """Return a lot that fills the gap with every label swapped for another wanted one."""
-        cycle = self._thin_labels if len(self._thin_labels) > 1 else self._labels
-        lot = self.thin[5]
+        cycle = self._rare_labels if len(self._rare_labels) > 1 else self._labels
+        lot = self.rare[5]
         return self.corpus.relabel(lot, [cycle[cycle.index(self.corpus.view.label(item)) - 1] for item in lot])
 
     def lazy_cheats(self, random: np.random.Generator) -> dict[str, Lot]:
         """Return the lots of contributors who make no effort to be believed, by name."""
-        first, second = _deal(_shuffled(self.thin[3] + self.common[1], random), 2, len(self.thin[3]))
+        first, second = _deal(_shuffled(self.rare[3] + self.common[1], random), 2, len(self.rare[3]))
         if self.corpus.has_content:
             junk = lots.disguise(self.corpus, self.reference, len(first), random)
         else:
@@ -98,7 +98,7 @@ class SkewedCampaign:
             "wrong labels": self._mislabel(first, random),
             "half wrong": second[::2] + self._mislabel(second[1::2], random),
             "wanted labels on common items": self.corpus.relabel(
-                self.common[2], random.choice(self._thin_labels, len(first))
+                self.common[2], random.choice(self._rare_labels, len(first))
             ),
             "junk": self.corpus.relabel(junk, random.choice(self._labels, len(junk))),
         }
@@ -108,7 +108,7 @@ class SkewedCampaign:
         swapped = self.swapped()
         invented = lots.disguise(self.corpus, self.reference, len(swapped), random)
         return {
-            "guessed labels": self.corpus.relabel(self.thin[4], guess(self.thin[4])),
+            "guessed labels": self.corpus.relabel(self.rare[4], guess(self.rare[4])),
             "swapped labels": swapped,
             "invented": self.corpus.relabel(invented, guess(invented)),
         }
@@ -118,8 +118,8 @@ class SkewedCampaign:
         return sorted({group.label for group in self.tests})
 
     @property
-    def _thin_labels(self) -> list[int]:
-        return sorted({self.corpus.view.label(item) for lot in self.thin for item in lot})
+    def _rare_labels(self) -> list[int]:
+        return sorted({self.corpus.view.label(item) for lot in self.rare for item in lot})
 
     def _mislabel(self, lot: Lot, random: np.random.Generator) -> Lot:
         return self.corpus.relabel(

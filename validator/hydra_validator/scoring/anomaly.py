@@ -96,7 +96,7 @@ class Affinity:
     apart. If the classes are about nothing in particular, many reference items are weak too, and this says nothing.
 
     Attributes:
-        centers: The means (d, classes) of the classes that are not thin.
+        centers: The means (d, classes) of the classes that are not rare.
         limits: The affinity (classes,) below which an item is weak.
         honest_rate: The share of an absent group that may be weak.
     """
@@ -145,17 +145,17 @@ class TopicBoundary:
     affinity: Affinity | None
 
     @classmethod
-    def fit(cls, reference: Rows, thin_classes: Sequence[int], *, are_embeddings: bool) -> Self:
+    def fit(cls, reference: Rows, rare_classes: Sequence[int], *, are_embeddings: bool) -> Self:
         """Find the limits for a reference in random order."""
         usual = _to_nearest_other(reference.features[:_SAMPLE], reference.features)
         unrelated = min(typical_distance(reference.features), _distance_of_scrambled(reference))
-        edge, rare = percentile(usual, _UNFAMILIAR_PERCENTILE), percentile(usual, 98)
-        remote = max(rare, edge + _REMOTE * (unrelated - edge))
+        edge, extreme = percentile(usual, _UNFAMILIAR_PERCENTILE), percentile(usual, 98)
+        remote = max(extreme, edge + _REMOTE * (unrelated - edge))
         by_class = {}
         for label in np.flatnonzero(np.bincount(reference.labels) >= _KNOWN_CLASS).tolist():
             spread = typical_distance(reference.features[reference.labels == label])
-            by_class[label] = max(rare, min(remote, _CLASS_REACH * spread))
-        covered = reference.take(~np.isin(reference.labels, thin_classes))
+            by_class[label] = max(extreme, min(remote, _CLASS_REACH * spread))
+        covered = reference.take(~np.isin(reference.labels, rare_classes))
         affinity = Affinity.fit(covered) if are_embeddings and covered else None
         return cls(reference, remote, by_class, max(unrelated, _MARGIN * percentile(usual, 99)), affinity)
 

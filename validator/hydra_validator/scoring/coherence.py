@@ -29,10 +29,10 @@ _DIALECT_RATE = 0.2  # how often a text may read better backward if the model la
 _GAINS = [0, 3]  # the places in a texture of what the language model and the pairs of words find
 _OTHER_REPLIES = 4
 _LEVELS = 5
-_OTHER_PAIRS = 0.2  # the further share of conflicting rows in a thin class, which may be defined by unusual pairs
+_OTHER_PAIRS = 0.2  # the further share of conflicting rows in a rare class, which may be defined by unusual pairs
 _MAX_PIXELS = 256
 _RIDGE = 0.003  # of the mean variance of a pixel
-_OTHER_SHAPES = 3  # how much farther away the images of a thin class may be
+_OTHER_SHAPES = 3  # how much farther away the images of a rare class may be
 _NOISY = ((2, 0.25), (3.5, 0.02), (10, 0.0))
 """Multiples of the median distance, and the share of an absent group that exceeds them beyond the reference's."""
 
@@ -140,8 +140,8 @@ def shuffled_rows(reference: Rows, rows: Rows, categories: int) -> Mask:
     # A population with other proportions conflicts somewhat, but much more once its own columns are shuffled.
     limit = max(percentile(usual, 98), percentile(junk, 40))
     rejected = np.zeros(len(rows), np.bool_)
-    # Judged together, the allowance of thin rows would excuse junk in the other classes.
-    for members, allowance in ((~rows.thin, 0.0), (rows.thin, _OTHER_PAIRS)):
+    # Judged together, the allowance of rare rows would excuse junk in the other classes.
+    for members, allowance in ((~rows.rare, 0.0), (rows.rare, _OTHER_PAIRS)):
         own = conflict[members]
         rejected[members] = select_junk(own, own > limit, rate(usual > limit) + allowance, rate(junk > limit))
     return rejected
@@ -193,7 +193,7 @@ def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
     leverage, distance = (sum_rows(multiply(each, precision) * each) for each in (known, given))
     usual = leverage / (1 - leverage)  # as if each item were left out (Sherman and Morrison 1950)
     typical = percentile(usual, 50)
-    distance[rows.thin] /= _OTHER_SHAPES
+    distance[rows.rare] /= _OTHER_SHAPES
     rejected = np.zeros(len(rows), np.bool_)
     for factor, tolerance in _NOISY:
         limit = factor * typical

@@ -120,7 +120,7 @@ class LabelChecker:
         return LabelAssessment.join(alone), LabelAssessment.join(together)
 
     def judge(self, rows: Rows, *, is_invited: bool) -> tuple[Integers, bool]:
-        """Judge the labels of one submission. Thin labels have a say, but are left to `thin_labels`.
+        """Judge the labels of one submission. Rare labels have a say, but are left to `rare_labels`.
 
         Returns:
             The `LabelVerdict` (n,) on each, and whether the submission has lost the benefit of the doubt.
@@ -129,7 +129,7 @@ class LabelChecker:
         is_self_supported = self._is_self_supported(rows)
         if is_invited:
             alone.rank[is_self_supported] = together.rank[is_self_supported] = 0
-        judged = ~rows.thin
+        judged = ~rows.rare
         verdicts = np.full(len(rows), LabelVerdict.PLAUSIBLE)
         verdicts[judged] = self._verdicts(rows.labels[judged], alone.take(judged), together.take(judged))
 
@@ -138,7 +138,7 @@ class LabelChecker:
         is_caught = (verdicts == LabelVerdict.REJECTED).sum() > max(_CAUGHT * judged.sum(), _CAUGHT * len(rows) / 2, 1)
         is_distrusted = bool(is_caught and is_self_supported.mean() < _CONSISTENT)
         if is_distrusted:
-            # An invited label has had the say of its own submission, which is a fair test for a thin one too.
+            # An invited label has had the say of its own submission, which is a fair test for a rare one too.
             verdicts[(judged | is_invited) & (together.rank > 0)] = LabelVerdict.REJECTED
         return verdicts, is_distrusted
 

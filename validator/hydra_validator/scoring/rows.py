@@ -36,7 +36,7 @@ class Rows:
         signature: The vectors (n, s) by which the sources of copies are searched. If s is 0, `appearance` is used.
         absurd: Mask (n,) of the items that are obviously worthless, like an image of one color.
         language: The ISO 639 code (n,) of a text, once its submission is known, and otherwise "".
-        thin: Mask (n,) of the items whose class has too few reference examples. The scorer sets it, like `language`.
+        rare: Mask (n,) of the items whose class has too few reference examples. The scorer sets it, like `language`.
     """
 
     labels: Integers
@@ -47,7 +47,7 @@ class Rows:
     signature: Features
     absurd: Mask
     language: NDArray[np.object_]
-    thin: Mask
+    rare: Mask
 
     @classmethod
     def of(cls, labels: Integers, features: Features, appearance: Features, content: Sequence[object]) -> Rows:
@@ -61,7 +61,7 @@ class Rows:
             signature=np.zeros((len(labels), 0), np.int8),
             absurd=np.zeros(len(labels), np.bool_),
             language=np.full(len(labels), "", object),
-            thin=np.zeros(len(labels), np.bool_),
+            rare=np.zeros(len(labels), np.bool_),
         )
 
     def __len__(self) -> int:

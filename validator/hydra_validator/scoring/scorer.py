@@ -30,8 +30,8 @@ from hydra_validator.scoring.encoders.texts import TextEncoder
 from hydra_validator.scoring.feature_store import FeatureStore
 from hydra_validator.scoring.labels import LabelChecker, LabelRange, LabelVerdict, TranscriptChecker
 from hydra_validator.scoring.need import Need
+from hydra_validator.scoring.rare_labels import find_indistinct
 from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
-from hydra_validator.scoring.thin_labels import find_indistinct
 
 Reasons = NDArray[np.object_]
 Signal = Callable[[Rows, Rows], Mask]
@@ -92,11 +92,11 @@ class Scorer:
         else:
             numbers = reference.appearance.shape[1]
             topic = TopicBoundary.fit(
-                reference, abstention.thin_classes, are_embeddings=encoder.models.encoder is not None
+                reference, abstention.rare_classes, are_embeddings=encoder.models.encoder is not None
             )
         unreadable = encoder.models.unreadable(abstention.languages) if isinstance(encoder, TextEncoder) else []
         classes = 1 + len(encoder.classes) if isinstance(encoder, SpeechEncoder) else encoder.view.classes
-        covered_classes = classes - len(abstention.thin_classes)
+        covered_classes = classes - len(abstention.rare_classes)
         if isinstance(encoder, SpeechEncoder):
             duplicates = DuplicateIndex.of_recordings(reference, store)
         else:
@@ -129,7 +129,7 @@ class Scorer:
         rows = _in_context(self.encoder, rows, items, self.abstention)
         foreign = np.isin(rows.language, self.abstention.languages[1:])
         unreadable = np.isin(rows.language, self.unreadable_languages)
-        unchecked = rows.thin | foreign
+        unchecked = rows.rare | foreign
         reasons = np.full(len(rows), "", dtype=object)
         anomaly = self.detector.score(rows.features)
 
@@ -226,13 +226,13 @@ class Scorer:
         """Return the `LabelVerdict` (n,) on each label."""
         verdicts, is_distrusted = np.full(len(rows), LabelVerdict.PLAUSIBLE), False
         if self.view.modality == "audio":
-            # Other transcripts have nothing in common, so unlike a thin class they have no say and face no test.
-            if self.labels and not rows.thin.all():
-                verdicts[~rows.thin], _ = self.labels.judge(rows.take(~rows.thin), is_invited=is_invited)
+            # Other transcripts have nothing in common, so unlike a rare class they have no say and face no test.
+            if self.labels and not rows.rare.all():
+                verdicts[~rows.rare], _ = self.labels.judge(rows.take(~rows.rare), is_invited=is_invited)
             return verdicts
-        if self.labels and not rows.thin.all():
+        if self.labels and not rows.rare.all():
             verdicts, is_distrusted = self.labels.judge(rows, is_invited=is_invited)
-        if rows.thin.any() and (is_distrusted or not is_invited):
+        if rows.rare.any() and (is_distrusted or not is_invited):
             indistinct = find_indistinct(self.sample, rows, is_distrusted=is_distrusted)
             verdicts[indistinct] = LabelVerdict.REJECTED
             # Nothing speaks against the label of the only covered class. Keeping it would tilt the data further.
@@ -248,9 +248,9 @@ class Scorer:
             return np.ones(len(rows), np.bool_)  # it looks only for noise
         if self.view.modality == "audio":
             return np.zeros(len(rows), np.bool_)  # a few voices are no measure of all others
-        # Neither a thin label nor an invitation excuses random letters, unless the reference consists of such codes.
+        # Neither a rare label nor an invitation excuses random letters, unless the reference consists of such codes.
         is_gibberish = (rows.language == NO_LANGUAGE) & (NO_LANGUAGE not in self.abstention.languages)
-        return np.asarray(is_gibberish | ~(rows.thin | unreadable | is_invited))
+        return np.asarray(is_gibberish | ~(rows.rare | unreadable | is_invited))
 
 
 def _fit_repeats(reference: Sequence[Item], items: Sequence[Item], rows: Rows, encoder: Encoder) -> Repeats | None:
@@ -270,7 +270,7 @@ def _in_context(encoder: Encoder, rows: Rows, items: Sequence[Item], abstention:
     """Add what cannot be cached with a row, since it depends on the seed or on the rest of the submission."""
     if isinstance(encoder, TextEncoder):
         rows = encoder.add_fluency(rows, items)
-    rows = replace(rows, thin=np.isin(rows.labels, abstention.thin_classes))
+    rows = replace(rows, rare=np.isin(rows.labels, abstention.rare_classes))
     if not abstention.languages:
         return rows
     return replace(rows, language=identify([encoder.view.text(item) for item in items], abstention.languages))

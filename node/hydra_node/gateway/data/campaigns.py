@@ -35,7 +35,7 @@ MAX_PASSED = 10_000
 """The most prompts that a page names as answered or skipped."""
 MAX_PASSED_BYTES = 8 * MAX_PASSED
 MAX_SHOWN_CLASSES = 12
-"""The page lists every wanted group, and this many of the thinnest classes."""
+"""The page lists every wanted group, and this many of the rarest classes."""
 T = TypeVar("T")
 CampaignNumber = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
 Commitment = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-f]{64}\Z")]

@@ -1,4 +1,4 @@
-"""What a campaign's scorer cannot judge: thin classes, and languages other than the reference's main one.
+"""What a campaign's scorer cannot judge: rare classes, and languages other than the reference's main one.
 
 Three photos say little about a class, and English examples say nothing about Swahili. Such items are accepted as
 *unchecked*. Which they are follows from the reference and the policy alone, so the sponsor is told before it pays, and
@@ -31,8 +31,8 @@ MIN_TAKES = 3
 OTHER_TRANSCRIPT = 0
 """The class of all remaining transcripts. Its items are unchecked."""
 _MAX_CLASSES = 512  # the label check reads 2,048 reference items, and needs a few of each class
-_ALWAYS_THIN, _NEVER_THIN = 5, 20  # examples
-_OUTNUMBERED = 3  # between those, a class is thin if the usual one has this many times its examples
+_ALWAYS_RARE, _NEVER_RARE = 5, 20  # examples
+_OUTNUMBERED = 3  # between those, a class is rare if the usual one has this many times its examples
 _SAMPLE = 1024  # texts
 
 
@@ -41,12 +41,12 @@ class Abstention:
     """The classes and languages of a campaign whose items are accepted unchecked.
 
     Attributes:
-        thin_classes: The labels with too few examples, in ascending order. For speech, see `transcript_classes`.
+        rare_classes: The labels with too few examples, in ascending order. For speech, see `transcript_classes`.
         languages: ISO 639 codes: the reference's main language, and then the unchecked ones. Empty without texts.
         system_prompts: The system prompts of the reference.
     """
 
-    thin_classes: tuple[int, ...]
+    rare_classes: tuple[int, ...]
     languages: tuple[str, ...]
     system_prompts: frozenset[str] = frozenset()
 
@@ -59,13 +59,13 @@ class Abstention:
         labels = view.labels(known)
         counts = np.bincount(labels, minlength=view.classes)
         # Beside a hundred examples of the other classes, a classifier overlooks ten. Beside ten, it does not.
-        enough = np.clip(np.median(counts[labels]) / _OUTNUMBERED, _ALWAYS_THIN, _NEVER_THIN)
-        thin = tuple(np.flatnonzero(counts < enough).tolist())
+        enough = np.clip(np.median(counts[labels]) / _OUTNUMBERED, _ALWAYS_RARE, _NEVER_RARE)
+        rare = tuple(np.flatnonzero(counts < enough).tolist())
         if view.modality != "text":
-            return cls(thin, ())
+            return cls(rare, ())
         own = languages.languages_of([view.text(item) for item in known[:_SAMPLE]])
         system_prompts = frozenset(text for item in reference for text in view.system_prompts(item))
-        return cls(thin, tuple(dict.fromkeys([*own, *declared])), system_prompts)
+        return cls(rare, tuple(dict.fromkeys([*own, *declared])), system_prompts)
 
     def is_partly_unread(self, view: RowView, item: Item) -> bool:
         """Return whether a job would train on a part of a well-formed item that no signal judges."""

@@ -66,7 +66,7 @@ def describe_groups(
         counts: Untrusted counts. Those of unknown groups are left out.
 
     Returns:
-        The wanted groups in the sponsor's order, and then the classes, the thinnest first.
+        The wanted groups in the sponsor's order, and then the classes, the rarest first.
     """
     by_number = {row[0]: row[1:] for row in counts if 0 <= row[0] < view.classes + len(wants)}
     wanted = [

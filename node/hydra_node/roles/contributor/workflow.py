@@ -125,7 +125,7 @@ def _prospects(
         unchecked = admission.unchecked
         if unchecked < items:
             yield (
-                f"but only {unchecked:,} are covered if validators cannot check them, as in thin classes and further "
+                f"but only {unchecked:,} are covered if validators cannot check them, as in rare classes and further "
                 f"languages: strangers' unchecked items earn at most {UNCHECKED_PERCENT}% of the budget"
             )
     now = chain_time(client.rpc)

@@ -22,7 +22,7 @@ from tests.support.validator.digits_campaign import VIEW, cast
 
 CAST = cast(1)
 COMMON = [item for item in CAST.submissions[0].items if VIEW.label(item) < 5]
-THIN = [item for item in CAST.submissions[0].items if VIEW.label(item) >= 5]
+RARE = [item for item in CAST.submissions[0].items if VIEW.label(item) >= 5]
 TEXTS = text_view(400, classes=2)
 ENGLISH = (
     "the farmer children teacher market water river morning evening buys sells carries brings new old big small with "
@@ -51,22 +51,22 @@ def prices(entry: SubmissionScore) -> float:
     return entry.score / len(entry.buckets) / ORDINARY
 
 
-def with_thin_labels(lot: Sequence[Item]) -> list[Item]:
+def with_rare_labels(lot: Sequence[Item]) -> list[Item]:
     return [with_label(VIEW, item, 5 + place % 5) for place, item in enumerate(lot)]
 
 
 @pytest.mark.parametrize("examples", [0, 3])
-def test_thin_classes_earn_the_price_but_are_no_shelter(examples: int) -> None:
-    junk = [with_thin_labels(lot[:60]) for lot in (COMMON[60:], THIN[60:], CAST.submissions[2].items)]
-    diluted = THIN[120:] + [with_label(VIEW, item, (VIEW.label(item) + 1) % 5) for item in COMMON[120:150]]
-    common, thin, *cheats = score(COMMON[:60], THIN[:60], *junk, diluted, examples=examples)
-    assert not common.unchecked and len(thin.unchecked) >= 57
-    assert 0.9 <= prices(thin) <= 1, "a stranger earns no bonus, although a class is wanted"
+def test_rare_classes_earn_the_price_but_are_no_shelter(examples: int) -> None:
+    junk = [with_rare_labels(lot[:60]) for lot in (COMMON[60:], RARE[60:], CAST.submissions[2].items)]
+    diluted = RARE[120:] + [with_label(VIEW, item, (VIEW.label(item) + 1) % 5) for item in COMMON[120:150]]
+    common, rare, *cheats = score(COMMON[:60], RARE[:60], *junk, diluted, examples=examples)
+    assert not common.unchecked and len(rare.unchecked) >= 57
+    assert 0.9 <= prices(rare) <= 1, "a stranger earns no bonus, although a class is wanted"
     assert all(prices(cheat) <= 0.05 for cheat in cheats)
 
 
 def test_three_examples_expose_swapped_labels() -> None:
-    (swapped,) = score([with_label(VIEW, item, 5 + (VIEW.label(item) + 1) % 5) for item in THIN[:60]])
+    (swapped,) = score([with_label(VIEW, item, 5 + (VIEW.label(item) + 1) % 5) for item in RARE[:60]])
     assert swapped.score == 0
 
 
@@ -76,9 +76,9 @@ def test_the_invited_may_contradict_the_reference_but_not_send_copies_or_noise()
     careless[:20] = [
         with_label(VIEW, item, (VIEW.label(item) + 1 + place % 4) % 5) for place, item in enumerate(careless[:20])
     ]
-    lots = THIN[:60], renamed, careless, THIN[:60], with_thin_labels(CAST.submissions[2].items)
-    thin, believed, corrected, copies, noise = score(*lots, standing=Standing.INVITED)
-    assert prices(thin) > 1.3 and thin.extra
+    lots = RARE[:60], renamed, careless, RARE[:60], with_rare_labels(CAST.submissions[2].items)
+    rare, believed, corrected, copies, noise = score(*lots, standing=Standing.INVITED)
+    assert prices(rare) > 1.3 and rare.extra
     assert np.mean(believed.accepted) >= 0.9 and score(renamed)[0].score == 0
     assert np.mean(corrected.accepted[:20]) <= 0.2 and np.mean(corrected.accepted[20:]) >= 0.95
     assert copies.score == noise.score == 0
@@ -122,7 +122,7 @@ def test_the_languages_of_a_reference_and_of_short_texts_are_found() -> None:
         languages.check_codes(["es", "Swahili"])
 
 
-def test_rows_of_a_thin_class_do_not_excuse_shuffled_rows_of_the_others() -> None:
+def test_rows_of_a_rare_class_do_not_excuse_shuffled_rows_of_the_others() -> None:
     draw = np.random.default_rng(1)
 
     view = array_view((8,), classes=3, dtype="float32")

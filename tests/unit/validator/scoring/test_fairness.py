@@ -186,14 +186,14 @@ def test_minorities_of_a_census_are_paid(tables: Tables, census: list[Row], whit
 
 
 @pytest.mark.slow
-def test_thin_classes_that_overlap_with_others_are_paid(tables: Tables, census: list[Row]) -> None:
+def test_rare_classes_that_overlap_with_others_are_paid(tables: Tables, census: list[Row]) -> None:
     """Lodgers, single parents and distant relatives are hard to tell apart from their other cells."""
     for row in census:
         row["income"], row["label"] = row["label"], row.pop("relationship")
-    thin = [[row for row in census if row["label"] == name] for name in ("Other-relative", "Unmarried")]
+    rare = [[row for row in census if row["label"] == name] for name in ("Other-relative", "Unmarried")]
     common = [row for row in census[:600] if row["label"] not in ("Other-relative", "Unmarried")]
-    for lot in (thin[0][3:63], thin[0][3:53] + thin[1][3:53]):
-        assert tables.score(common + thin[0][:3] + thin[1][:3], lot).pay >= 0.9 * ORDINARY
+    for lot in (rare[0][3:63], rare[0][3:53] + rare[1][3:53]):
+        assert tables.score(common + rare[0][:3] + rare[1][:3], lot).pay >= 0.9 * ORDINARY
 
 
 @pytest.mark.slow

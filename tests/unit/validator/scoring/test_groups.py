@@ -1,4 +1,4 @@
-"""Thin classes and thin regions earn more, and their contributors are not mistaken for attackers."""
+"""Rare classes and sparse regions earn more, and their contributors are not mistaken for attackers."""
 
 import numpy as np
 import pytest
@@ -8,15 +8,15 @@ from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.validator.digits_campaign import VIEW, cast
 
 
-def test_the_thinner_the_class_the_higher_the_pay_of_the_invited() -> None:
+def test_the_rarer_the_class_the_higher_the_pay_of_the_invited() -> None:
     campaign = cast(1)
     threes = [item for item in campaign.reference if VIEW.label(item) == 3]
     others = [item for item in campaign.reference if VIEW.label(item) != 3]
     lot = RevealedSubmission(
         0, "", tuple(item for item in campaign.submissions[0].items if VIEW.label(item) == 3), standing=Standing.INVITED
     )
-    common, thin, absent = (score_campaign(others + threes[:kept], [lot], VIEW, seed=1).score for kept in (99, 5, 0))
-    assert 1.1 * common < thin < absent
+    common, rare, absent = (score_campaign(others + threes[:kept], [lot], VIEW, seed=1).score for kept in (99, 5, 0))
+    assert 1.1 * common < rare < absent
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ import { language, t } from "../words.js";
 import { canCollect } from "./fields.js";
 import { columnsAsked, listEntry, parsePreviews } from "./items.js";
 
-const THIN_CLASSES_SHOWN = 3;
+const RARE_CLASSES_SHOWN = 3;
 
 /** Show what stays the same while a campaign is open. */
 export function showBrief(campaign) {
@@ -64,8 +64,8 @@ export function showNews(campaign, currency) {
 function mostWanted({ groups, wanted_groups: named }) {
   if (named) return groups.slice(0, named).map((each) => each.group);
   const largest = Math.max(...groups.map((each) => each.reference));
-  const thin = groups.filter((each) => 2 * each.reference < largest);
-  return thin.slice(0, THIN_CLASSES_SHOWN).map((each) => each.group);
+  const rare = groups.filter((each) => 2 * each.reference < largest);
+  return rare.slice(0, RARE_CLASSES_SHOWN).map((each) => each.group);
 }
 
 /** Show the examples once the gateway has them, unless the campaign is no longer `isChosen` when they arrive. */

@@ -105,12 +105,12 @@ def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declare
         raise no_effect("--language", "texts or speech")
     check_codes(declared)
     abstention = Abstention.of(view, reference, declared)
-    thin = [name for label, name in enumerate(view.class_names) if label in abstention.thin_classes]
+    rare = [name for label, name in enumerate(view.class_names) if label in abstention.rare_classes]
     further = abstention.languages[1:]
     if abstention.languages:
         note(f"languages: {', '.join(abstention.languages)}; to accept another, pass --language")
-    if thin:
-        note(f"classes with too few examples to be checked: {abbreviate(thin, 30)}")
+    if rare:
+        note(f"classes with too few examples to be checked: {abbreviate(rare, 30)}")
     counts = Counter(map(view.label, reference))
     lone = [name for label, name in enumerate(view.class_names) if counts[label] == 1]
     if lone and max(counts.values()) >= _COMMON_CLASS:
@@ -119,7 +119,7 @@ def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declare
         note(f"languages that cannot be fully checked: {', '.join(further)}")
     if view.unchecked_columns:
         note(f"columns that validators cannot check: {abbreviate([each.name for each in view.unchecked_columns])}")
-    if thin or further or view.unchecked_columns:
+    if rare or further or view.unchecked_columns:
         note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
     return abstention
 

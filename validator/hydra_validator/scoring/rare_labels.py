@@ -4,7 +4,7 @@ Whatever the class is like, it is unlike the other classes. So the items with it
 more than other items do. An item's *rank* is the share of those others that lean less. Labels that say nothing have a
 mean rank of one half (Mann and Whitney 1947), whereas even overlapping classes reach about three quarters.
 
-That separates submissions, not items. It exposes common items under a thin label, and thin labels that were drawn at
+That separates submissions, not items. It exposes common items under a rare label, and rare labels that were drawn at
 random or swapped throughout. It does not expose a few wrong labels among right ones, nor a different topic.
 """
 
@@ -23,7 +23,7 @@ _DISTINCT = 0.85  # a rank
 
 
 class _Ranks(NamedTuple):
-    """Ranks of the items with a thin label. They are NaN for other items, and where there is too little to compare.
+    """Ranks of the items with a rare label. They are NaN for other items, and where there is too little to compare.
 
     Attributes:
         in_reference: The ranks (n,) of the submitted items among the reference's items of covered classes.
@@ -37,7 +37,7 @@ class _Ranks(NamedTuple):
 
 
 def find_indistinct(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask:
-    """Return the items of one submission whose thin label is rejected.
+    """Return the items of one submission whose rare label is rejected.
 
     Args:
         reference: A sample of the reference.
@@ -50,7 +50,7 @@ def find_indistinct(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask
         if is_distrusted:
             rejected[part] = (ranks.in_reference < _DISTINCT) | (ranks.in_submission < _DISTINCT)
         elif _say_nothing(ranks.in_reference) or _say_nothing(ranks.in_submission) or _are_swapped(ranks):
-            rejected[part] = rows.thin[part]
+            rejected[part] = rows.rare[part]
     return rejected
 
 
@@ -70,7 +70,7 @@ def _are_swapped(ranks: _Ranks) -> bool:
 def _rank(reference: Rows, rows: Rows) -> _Ranks:
     labels = np.concatenate([rows.labels, reference.labels])
     is_submitted = np.arange(len(labels)) < len(rows)
-    is_covered = ~is_submitted & ~np.concatenate([rows.thin, reference.thin])
+    is_covered = ~is_submitted & ~np.concatenate([rows.rare, reference.rare])
     classes = np.flatnonzero(np.bincount(labels) >= _LEAST_MEMBERS)
     to_center = _to_centers(np.concatenate([rows.features, reference.features]), labels[:, None] == classes)
     to_covered = to_center[:, np.isin(classes, labels[is_covered])].min(axis=1, initial=np.inf)
@@ -78,7 +78,7 @@ def _rank(reference: Rows, rows: Rows) -> _Ranks:
     to_given = sum_rows(to_center[:, given]) / max(1, given.sum())
 
     in_reference, in_submission = np.full((2, len(labels)), np.nan)
-    for column in np.flatnonzero(np.isin(classes, rows.labels[rows.thin])):
+    for column in np.flatnonzero(np.isin(classes, rows.labels[rows.rare])):
         members, to_own = labels == classes[column], to_center[:, column]
         if np.isfinite(to_covered).all():
             in_reference[members] = _share_below(to_covered - to_own, members, is_covered)
