@@ -5,15 +5,15 @@
 Each case is a file of labeled texts, or several joined by a plus sign. In each split, `--rows` random rows are the
 user's data, and a model's true score is its score on all the remaining rows. The split, the baseline and the assessment
 are Hydra's own. To save hours, the texts are embedded once, and the job's training is replaced by ten passes of SGD on
-fixed features, of which the best checkpoint is taken. That stand-in learns from the same features as the free model, so
+fixed features, of which the best checkpoint is taken. That stand-in learns from the same features as the baseline, so
 the two are about equally good, which is where a false "better" is likeliest.
 
-    free_coverage      the splits in which the free model's printed interval contains its true score
+    free_coverage      the splits in which the baseline's printed interval contains its true score
     trained_coverage   the same for the trained model
     export_coverage    the same for whichever of the two is exported
-    free_width         the widest interval of the free model, in points
+    free_width         the widest interval of the baseline, in points
     false_better       the splits in which the trained model is called better, although its true score is not higher
-    export_loss        the mean true score of the free model minus that of the export, in points
+    export_loss        the mean true score of the baseline minus that of the export, in points
     power              the splits in which `job evaluate` calls a model better on `--rows` test rows, when it is ahead
                        of its rival by ten points
 
@@ -44,7 +44,7 @@ from hydra_node.evaluation.assessment import assess
 from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict, predict_label
 from hydra_node.evaluation.results import Validation
 from hydra_node.models.draft import FrozenEmbeddings
-from hydra_node.models.exported.free_model import FreeMethod, FreeModel
+from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
 from hydra_node.models.huggingface.linear_probe import fit_probe
 from hydra_node.models.recipe import TEXT_MODEL
 
@@ -63,9 +63,9 @@ class Corpus:
     labels: Indices
     label: Column
 
-    def features(self, model: FreeModel, rows: Indices) -> Any:
-        """Return what a free model reads of some rows."""
-        if model.method is FreeMethod.NGRAMS:
+    def features(self, model: BaselineModel, rows: Indices) -> Any:
+        """Return what a baseline reads of some rows."""
+        if model.method is BaselineMethod.NGRAMS:
             return model.count_ngrams([self.texts[row] for row in rows])
         return self.embeddings[rows]
 

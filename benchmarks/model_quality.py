@@ -10,8 +10,8 @@ process, in exact arithmetic. The metric is that of the task, on the test set: `
 - `baseline` is the best free model, from `support.free_baselines`: gradient boosting for tables, and otherwise frozen
   embeddings or character n-grams. It learns from all N rows. For a model that writes text, it is the untrained one.
 - `start` is the job's model before its first step.
-- `two` is what a job with two trainers exports: its best checkpoint, or its own free model.
-- `trained` is the best checkpoint of that job, even if the job exports its free model.
+- `two` is what a job with two trainers exports: its best checkpoint, or its own baseline.
+- `trained` is the best checkpoint of that job, even if the job exports its baseline.
 - `crowd` has 16 volunteers, of whom as many train as the job has seats. Its plan equals that of `two`, so if both are
   asked for, only the crowd's run is made and counts for both. They would differ by clipping and rounding:
   `--separately` runs each.
@@ -232,7 +232,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--rows", type=int, default=1000, help="rows to learn from; 0 for all but the test set")
     parser.add_argument("--test-rows", type=int, help=f"default: up to {TEST_ROWS}, or {CHAT_TEST_ROWS} chats")
     parser.add_argument("--seeds", type=int, default=1)
-    parser.add_argument("--model", default=AUTO_MODEL, help="a job that names its model never exports a free one")
+    parser.add_argument("--model", default=AUTO_MODEL, help="a job that names its model never exports a baseline")
     parser.add_argument("--regress", default="", metavar="COLUMN", help="predict this column of a table, as a number")
     parser.add_argument("--image-size", type=int, help="for all contenders; half the side takes a quarter of the time")
     parser.add_argument("--contenders", nargs="+", type=Contender, default=DEFAULT_CONTENDERS)

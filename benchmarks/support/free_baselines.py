@@ -38,7 +38,7 @@ def table_score(columns: Sequence[Column], train: Sequence[Row], test: Sequence[
 
 
 def pretrained_accuracy(folder: str, columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
-    """Return the test accuracy of the free model for texts or photos that cross-validates best on `train`.
+    """Return the test accuracy of the baseline for texts or photos that cross-validates best on `train`.
 
     The candidates are a tuned logistic regression on the mean embedding of the model in `folder` and, for texts,
     a tuned linear support vector machine on character n-grams.

@@ -246,7 +246,7 @@ class Plan(Event, frozen=True, kw_only=True):
         first_gradient: The digest of the first gradient, which is the same on every machine.
         gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
         samples_per_s: The speed of one core of this machine, on which the times rest.
-        baseline: The best free model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
+        baseline: The best baseline, if the task has one: its `method`, its `metric` and its cross-validated `score`.
         larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
         appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
         rate_wei: The pay for each certified sample.

@@ -238,8 +238,8 @@ def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | Non
         }
     if curve.baseline is None:
         return None
-    scores = [f"free model, cross-validated: {validation_text.describe_baseline(curve.baseline)}"]
-    conclusion = "the trained model is compared with the free one when it is exported"
+    scores = [f"baseline, cross-validated: {validation_text.describe_baseline(curve.baseline)}"]
+    conclusion = "the trained model is compared with the baseline when it is exported"
     return {"conclusion": conclusion, "has_failed": False, "scores": scores, "caveats": [], "examples": []}
 
 
@@ -253,7 +253,7 @@ def _as_outcome(view: ChainView, assessment: Assessment) -> Outcome:
     return Outcome(
         job=None,
         model="the trained model",
-        reference="the free model" if assessment.baseline else "the untrained model",
+        reference="the baseline" if assessment.baseline else "the untrained model",
         test="rows that the model has not learned from",
         metric=assessment.metric,
         overall=Slice("all", SliceKind.ALL, assessment.trained.rows, assessment.trained, assessment.change),

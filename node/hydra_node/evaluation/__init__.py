@@ -4,7 +4,7 @@ Every score is computed in one way: a model's outputs become one `Prediction` fo
 those into a value of one of the `metrics`, with an interval, or into a paired comparison with another model. A job
 is scored four times:
 
-1. When the job is planned, `baseline` fits the free models, cross-validates them and keeps the best.
+1. When the job is planned, `baseline` fits the baselines, cross-validates them and keeps the best.
 2. While the job trains, `checkpoint_scoring` adds points to the validation `curve`, which decides when to stop.
 3. After training, `assessment` compares the trained model with the baseline, and decides which of them to export.
 4. On a test set, which `holdout` reads, `comparison` scores any exports by class and by `groups`.

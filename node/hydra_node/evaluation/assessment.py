@@ -1,7 +1,7 @@
 """Compare a trained model with what is free, and decide which of the two a job exports.
 
 Taking whichever scores higher on the held-out rows fails when those are few: on 20 rows, the best of ten checkpoints
-often beats a free model that is really ten points better. Demanding a significant win fails too, because it would
+often beats a baseline that is really ten points better. Demanding a significant win fails too, because it would
 discard a model that makes 1 mistake in 100 for one that makes 4. The decision is therefore a test of non-inferiority.
 The trained model is exported if it scores at least as well, and if the rows also rule out that it is noticeably worse.
 With few rows or many disagreements, only a clear win does that.
@@ -15,7 +15,7 @@ from hydra_node.evaluation.results import Assessment, Baseline, Example, Slice, 
 from hydra_node.evaluation.slices import score_slices
 
 TOLERATED_LOSS = 0.02
-"""How much worse than the free model an exported model may really be: in accuracy, or as a share of an error."""
+"""How much worse than the baseline an exported model may really be: in accuracy, or as a share of an error."""
 EXAMPLES = 3
 _FEW_ROWS = 30
 
@@ -127,9 +127,9 @@ def _find_caveats(validation: Validation, trained: Sequence[Prediction], exporte
 
 
 def _gain_from_refitting(baseline: Baseline, held_out: int) -> float:
-    """Estimate how much accuracy the exported free model gains from being fitted on the `held_out` rows too.
+    """Estimate how much accuracy the exported baseline gains from being fitted on the `held_out` rows too.
 
-    The comparison is with a free model that has not seen those rows, but the user would get one that has. A
+    The comparison is with a baseline that has not seen those rows, but the user would get one that has. A
     classifier's error falls with about the square root of its rows, so a tenth more of them removes a twentieth of it.
     """
     if baseline.metric is not Metric.ACCURACY or not baseline.fitted_rows:

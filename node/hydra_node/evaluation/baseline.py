@@ -34,7 +34,7 @@ from hydra_node.evaluation.predictions import KnownRecipe, label_of, metric_of, 
 from hydra_node.evaluation.results import Baseline
 from hydra_node.models import builtin
 from hydra_node.models.draft import Draft, FrozenEmbeddings
-from hydra_node.models.exported.free_model import FreeMethod, FreeModel, ngram_vectorizer
+from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel, ngram_vectorizer
 from hydra_node.models.exported.small_model import LEAF
 from hydra_node.models.recipe import NetworkRecipe, Task
 from hydra_node.models.tables import trees
@@ -59,7 +59,7 @@ Labels = NDArray[Any]
 
 
 class Candidate(NamedTuple):
-    """A kind of free model, with the features of the rows that it can learn from.
+    """A kind of baseline, with the features of the rows that it can learn from.
 
     Attributes:
         method: The kind of model.
@@ -70,19 +70,19 @@ class Candidate(NamedTuple):
         on_training_rows: The model for the first fold, if it has already been fitted without the job's held-out rows.
     """
 
-    method: FreeMethod
+    method: BaselineMethod
     rows: Indices
     features: Any
     labels: Labels
-    fit: Callable[[Any, Labels], FreeModel]
-    on_training_rows: FreeModel | None = None
+    fit: Callable[[Any, Labels], BaselineModel]
+    on_training_rows: BaselineModel | None = None
 
 
 class FittedBaseline(NamedTuple):
     """The best free `model`, fitted on all rows, with its `summary` and its `predictions` for held-out `rows`."""
 
     summary: Baseline
-    model: FreeModel
+    model: BaselineModel
     rows: list[int]
     predictions: list[Prediction]
 
@@ -96,7 +96,7 @@ def fit_baseline(data: sharded.DatasetReader, drafted: Draft, recipe: KnownRecip
         recipe: The draft's recipe.
 
     Returns:
-        None if the job holds out no rows, if its model writes text, or if no free model can be fitted.
+        None if the job holds out no rows, if its model writes text, or if no baseline can be fitted.
     """
     split = drafted.split
     metric = metric_of(recipe)
@@ -148,7 +148,7 @@ def choose_baseline(
     rows = folds[0].tolist()
     held_out = [by_row[row] for row in rows]
     start = None
-    if untrained := untrained or by_method.get(FreeMethod.EMBEDDINGS):
+    if untrained := untrained or by_method.get(BaselineMethod.EMBEDDINGS):
         shared = [row for row in by_row if row in untrained]
         pair = ([predictions[row] for row in shared] for predictions in (untrained, by_row))
         start = statistics.compare(metric, *pair, variance_factor=copies)
@@ -235,27 +235,27 @@ def ngram_candidate(rows: Indices, texts: Sequence[str], labels: Labels, label: 
     features = vectorizer.fit_transform(texts)
     ngrams = vectorizer.get_feature_names_out().tolist()
 
-    def fit(features: Any, labels: Labels) -> FreeModel:
+    def fit(features: Any, labels: Labels) -> BaselineModel:
         arrays = _fit_linear(LinearSVC(C=0.7, tol=0.01, random_state=0), features, labels, label)
-        return FreeModel(FreeMethod.NGRAMS, arrays | {"idf": vectorizer.idf_}, list(label.names), ngrams)
+        return BaselineModel(BaselineMethod.NGRAMS, arrays | {"idf": vectorizer.idf_}, list(label.names), ngrams)
 
-    return Candidate(FreeMethod.NGRAMS, rows, features, labels, fit)
+    return Candidate(BaselineMethod.NGRAMS, rows, features, labels, fit)
 
 
 def embedding_candidate(embeddings: FrozenEmbeddings, labels: Labels, label: Column) -> Candidate:
     """Return a logistic regression on the `embeddings` of some rows, which have these `labels`."""
     from hydra_node.models.huggingface.linear_probe import fit_logistic
 
-    def as_model(weight: NDArray[Any], bias: NDArray[Any]) -> FreeModel:
+    def as_model(weight: NDArray[Any], bias: NDArray[Any]) -> BaselineModel:
         arrays = {"weight": weight.astype(np.float32), "bias": bias.astype(np.float32)}
-        return FreeModel(FreeMethod.EMBEDDINGS, arrays, list(label.names))
+        return BaselineModel(BaselineMethod.EMBEDDINGS, arrays, list(label.names))
 
-    def fit(features: Any, labels: Labels) -> FreeModel:
+    def fit(features: Any, labels: Labels) -> BaselineModel:
         layer = fit_logistic(features, labels, len(label.names), embeddings.inverse_penalty)
         return as_model(*layer)
 
     probe = as_model(*embeddings.probe) if embeddings.probe else None
-    return Candidate(FreeMethod.EMBEDDINGS, embeddings.rows, embeddings.values, labels, fit, probe)
+    return Candidate(BaselineMethod.EMBEDDINGS, embeddings.rows, embeddings.values, labels, fit, probe)
 
 
 def _table_candidates(data: sharded.DatasetReader, rows: Indices, recipe: NetworkRecipe) -> Iterator[Candidate]:
@@ -268,13 +268,13 @@ def _table_candidates(data: sharded.DatasetReader, rows: Indices, recipe: Networ
         values += [row[label.name] for row in batch]
     features, labels = np.concatenate(parts), np.array(values)
 
-    def fit_linear(features: Any, labels: Labels) -> FreeModel:
+    def fit_linear(features: Any, labels: Labels) -> BaselineModel:
         estimator = Ridge() if label.kind == "number" else LogisticRegression()
-        return FreeModel(FreeMethod.LINEAR, _fit_linear(estimator, features, labels, label), list(label.names))
+        return BaselineModel(BaselineMethod.LINEAR, _fit_linear(estimator, features, labels, label), list(label.names))
 
     if recipe.table:
-        yield Candidate(FreeMethod.BOOSTING, rows, features, labels, partial(_fit_boosting, label, fit_linear))
-    yield Candidate(FreeMethod.LINEAR, rows, features, labels, fit_linear)
+        yield Candidate(BaselineMethod.BOOSTING, rows, features, labels, partial(_fit_boosting, label, fit_linear))
+    yield Candidate(BaselineMethod.LINEAR, rows, features, labels, fit_linear)
 
 
 def _fit_linear(estimator: Any, features: Any, labels: Labels, label: Column) -> dict[str, NDArray[Any]]:
@@ -290,8 +290,8 @@ def _fit_linear(estimator: Any, features: Any, labels: Labels, label: Column) ->
 
 
 def _fit_boosting(
-    label: Column, fallback: Callable[[Any, Labels], FreeModel], features: NDArray[np.float32], labels: Labels
-) -> FreeModel:
+    label: Column, fallback: Callable[[Any, Labels], BaselineModel], features: NDArray[np.float32], labels: Labels
+) -> BaselineModel:
     """Fit boosted trees. If the table is too wide for them, or all labels are equal, return the `fallback`'s model."""
     columns = trees.TreeColumns.of(features, one_hot=())  # `sum_trees` compares only with thresholds
     leaves = max(_MIN_LEAVES, len(labels) // _ROWS_PER_LEAF)
@@ -318,7 +318,7 @@ def _fit_boosting(
         "right": nodes["right"] + np.repeat(roots, sizes),
         "value": nodes["value"].astype(np.float32),
     }
-    return FreeModel(FreeMethod.BOOSTING, arrays, list(label.names))
+    return BaselineModel(BaselineMethod.BOOSTING, arrays, list(label.names))
 
 
 def _outputs_of(labels: Labels, label: Column) -> Indices:

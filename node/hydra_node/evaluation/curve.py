@@ -67,7 +67,7 @@ class ValidationCurve:
         points: The checkpoints that were measured, by ascending step. Step 0 is the untrained model.
         samples: How many samples were run.
         criterion: What makes a checkpoint the `best`.
-        baseline: The best free model, if the task has one.
+        baseline: The best baseline, if the task has one.
     """
 
     points: tuple[CurvePoint, ...] = ()

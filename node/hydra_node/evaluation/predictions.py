@@ -20,7 +20,7 @@ from hydra_node.evaluation.metrics import UNSCORED, Metric, Prediction, predict_
 from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
-from hydra_node.models.exported.free_model import MAX_NGRAM_CHARACTERS, FreeMethod, FreeModel
+from hydra_node.models.exported.baseline_model import MAX_NGRAM_CHARACTERS, BaselineMethod, BaselineModel
 from hydra_node.models.exported.weights import read_network
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
@@ -59,16 +59,16 @@ def predict(
     Raises:
         UnsupportedModelError: The model cannot be loaded or run.
     """
-    free_model = FreeModel.read(folder)
+    baseline_model = BaselineModel.read(folder)
     labels = [
         Column(each.name, each.kind, names=tuple(classes or each.names)) for each in with_role(recipe.columns, "label")
     ]
     with torch.no_grad():
-        if free_model and free_model.method is not FreeMethod.EMBEDDINGS:
-            return list(_run_free_model(free_model, recipe, labels[0], iter(rows)))
+        if baseline_model and baseline_model.method is not BaselineMethod.EMBEDDINGS:
+            return list(_run_baseline_model(baseline_model, recipe, labels[0], iter(rows)))
         if isinstance(recipe, NetworkRecipe):
             return list(predict_with_network(builtin.to_module(read_network(folder)), recipe, rows, labels[0]))
-        return _run_transformers(folder, recipe, rows, labels, free_model, generations=generations)
+        return _run_transformers(folder, recipe, rows, labels, baseline_model, generations=generations)
 
 
 def predict_with_network(
@@ -97,7 +97,9 @@ def _score_labels(answers: Sequence[str | float], rows: Sequence[Row], label: Co
         yield predict_label(answer, label_of(label, row[label.name]))
 
 
-def _run_free_model(model: FreeModel, recipe: KnownRecipe, label: Column, rows: Iterator[Row]) -> Iterator[Prediction]:
+def _run_baseline_model(
+    model: BaselineModel, recipe: KnownRecipe, label: Column, rows: Iterator[Row]
+) -> Iterator[Prediction]:
     if isinstance(recipe, TransformersRecipe):
         # Keeping only the two cells lets all texts share one vectorizer, which takes long to build.
         pairs = [(text_of(recipe, row), {label.name: row[label.name]}) for row in rows]
@@ -114,7 +116,7 @@ def _run_transformers(
     recipe: TransformersRecipe,
     rows: Iterable[Row],
     labels: Sequence[Column],
-    free_model: FreeModel | None,
+    baseline_model: BaselineModel | None,
     *,
     generations: int,
 ) -> list[Prediction]:
@@ -136,7 +138,7 @@ def _run_transformers(
         runner = _Runner(preprocessor, preprocessor.prepare())
         if recipe.task.generates:
             return [runner.score_text(row, generates=index < generations) for index, row in enumerate(rows)]
-        return runner.classify(rows, labels[0], free_model)
+        return runner.classify(rows, labels[0], baseline_model)
 
 
 def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iterable[Row]) -> Iterator[Prediction]:
@@ -162,8 +164,8 @@ class _Runner:
     preprocessor: Any
     feeds: Sequence[Feed]
 
-    def classify(self, rows: Iterable[Row], label: Column, free_model: FreeModel | None) -> list[Prediction]:
-        """Predict each row's class with the model's own output layer, or with a `free_model` on its embedding.
+    def classify(self, rows: Iterable[Row], label: Column, baseline_model: BaselineModel | None) -> list[Prediction]:
+        """Predict each row's class with the model's own output layer, or with a `baseline_model` on its embedding.
 
         Samples of equal length run together, since a single short text takes mostly the time to read the weights.
         """
@@ -177,12 +179,14 @@ class _Runner:
                 size = sample["input"].numel()
                 waiting[size][index] = sample
                 if size * len(waiting[size]) >= _BATCH_VALUES:
-                    answers |= self._answer(waiting.pop(size), free_model)
+                    answers |= self._answer(waiting.pop(size), baseline_model)
         for samples in waiting.values():
-            answers |= self._answer(samples, free_model)
+            answers |= self._answer(samples, baseline_model)
         return [predict_label(answers[row], truth) if row in answers else UNSCORED for row, truth in enumerate(truths)]
 
-    def _answer(self, samples: dict[int, dict[str, Tensor]], free_model: FreeModel | None) -> dict[int, str | float]:
+    def _answer(
+        self, samples: dict[int, dict[str, Tensor]], baseline_model: BaselineModel | None
+    ) -> dict[int, str | float]:
         """Return the predicted class for each of some samples of equal shape, under the same keys."""
         from hydra_node.models.huggingface.base_model import backbone_of
         from hydra_node.models.huggingface.warm_start import average_positions
@@ -193,8 +197,8 @@ class _Runner:
         with backbone_of(model).register_forward_hook(lambda _, inputs, output: hidden.append(output[0])):
             logits = self.preprocessor.logits(model, batch)
         answers: Sequence[str | float] = [model.config.id2label[each] for each in logits.argmax(dim=1).tolist()]
-        if free_model:
-            answers = free_model.predict(average_positions(hidden[0], None).float().numpy())
+        if baseline_model:
+            answers = baseline_model.predict(average_positions(hidden[0], None).float().numpy())
         return dict(zip(samples, answers, strict=True))
 
     def score_text(self, row: Row, *, generates: bool) -> Prediction:

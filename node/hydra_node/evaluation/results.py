@@ -11,7 +11,7 @@ MIN_ROWS = 10
 
 
 class Baseline(msgspec.Struct, frozen=True, kw_only=True):
-    """The best free model for a job's data: one that scikit-learn fits in seconds.
+    """The best baseline for a job's data: one that scikit-learn fits in seconds.
 
     Attributes:
         method: The kind of model, such as "character n-grams".
@@ -20,8 +20,8 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
         held_out: The score on the job's held-out rows, when the model is fitted on the job's training rows.
         fitted_rows: The number of rows on which the exported model is fitted, held-out ones included.
         commonest_share: For a classifier, the accuracy of always answering the most common class.
-        untrained: How the job's own model compares with the free model before any training.
-        has_failed: Whether the free model gives one answer for everything.
+        untrained: How the job's own model compares with the baseline before any training.
+        has_failed: Whether the baseline gives one answer for everything.
     """
 
     method: str
@@ -46,9 +46,9 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
         speakers: For speech, the number of speakers of whom the job trains on no recording.
         speaker_names: For speech, the speaker of each of `rows`, or "" where that is unknown.
         caveat: What limits the meaning of a score on these rows, as a clause for the sponsor. Usually empty.
-        baseline: The best free model, if the task has one.
-        baseline_predictions: The free model's prediction for each of `rows`, from a fit that has not seen them.
-        free_model: The free model that is fitted on all rows, as the contents of its exported file.
+        baseline: The best baseline, if the task has one.
+        baseline_predictions: The baseline's prediction for each of `rows`, from a fit that has not seen them.
+        baseline_model: The baseline that is fitted on all rows, as the contents of its exported file.
         may_export_baseline: Whether the sponsor has left the choice of the model to Hydra.
     """
 
@@ -62,7 +62,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
     caveat: str = ""
     baseline: Baseline | None = None
     baseline_predictions: tuple[Prediction, ...] = ()
-    free_model: bytes = b""
+    baseline_model: bytes = b""
     may_export_baseline: bool = False
 
 
@@ -113,8 +113,8 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         metric: What the scores measure.
         trained: The score of the trained model.
-        change: The comparison with the `baseline` or, if the task has no free model, with the untrained model.
-        baseline: The best free model, if the task has one.
+        change: The comparison with the `baseline` or, if the task has no baseline, with the untrained model.
+        baseline: The best baseline, if the task has one.
         has_failed: Whether the trained model gives one answer for everything.
         prefers_baseline: Whether the free or the untrained model is the safer choice of the two.
         exports_baseline: Whether the export holds that model. It does not if the sponsor has named a model.

@@ -21,13 +21,13 @@ _VERDICTS = {
 
 
 def describe_baseline(baseline: Baseline) -> str:
-    """Return the free model and its score, such as "character n-grams, accuracy 75.0% (69% to 80%) on 300 rows"."""
+    """Return the baseline and its score, such as "character n-grams, accuracy 75.0% (69% to 80%) on 300 rows"."""
     text = f"{baseline.method}, {baseline.metric} {baseline.score.format(baseline.metric)}"
     return f"{text}; it {ONE_ANSWER}" if baseline.has_failed else text
 
 
 def warn_of_weak_start(baseline: Baseline, *, is_paid: bool) -> str:
-    """Return a warning for a plan whose untrained model is clearly worse than the free model, or else ""."""
+    """Return a warning for a plan whose untrained model is clearly worse than the baseline, or else ""."""
     start = baseline.untrained
     if start is None or start.verdict is not Verdict.WORSE or baseline.has_failed:
         return ""
@@ -96,7 +96,7 @@ def describe_assessment(assessment: Assessment) -> list[str]:
     if assessment.voices:
         lines[1:] = _describe_voices(assessment.voices, voices)
     if baseline:
-        lines.append(f"free model, cross-validated: {describe_baseline(baseline)}")
+        lines.append(f"baseline, cross-validated: {describe_baseline(baseline)}")
     return lines + [f"warning: {each}" for each in assessment.caveats]
 
 
@@ -136,8 +136,8 @@ def conclude(assessment: Assessment) -> str:
     change = assessment.change
     remedy = "check the labels, or add rows of the rare answers"
     if assessment.has_failed and baseline and baseline.has_failed:
-        return f"FAILED: the trained model {ONE_ANSWER}, and so does the free one; {remedy}"
-    reference = f"the free model ({baseline.method})" if baseline else "the untrained model"
+        return f"FAILED: the trained model {ONE_ANSWER}, and so does the baseline; {remedy}"
+    reference = f"the baseline ({baseline.method})" if baseline else "the untrained model"
     text = f"the trained model {_VERDICTS[change.verdict]} {reference}: {change.format(assessment.metric)}"
     if assessment.metric is Metric.CHARACTER_ERROR:  # a negative difference would otherwise look like bad news
         text += " of character error"
@@ -146,7 +146,7 @@ def conclude(assessment: Assessment) -> str:
     if not assessment.prefers_baseline:
         return text
     has_lost = change.verdict is Verdict.WORSE or assessment.has_failed
-    winner = "the free model" if baseline else "the untrained model"
+    winner = "the baseline" if baseline else "the untrained model"
     text += f"; {winner} wins" if has_lost else f"; {winner} is the safer choice"
     return text + (", and is exported" if assessment.exports_baseline else ", but you get the model that you asked for")
 

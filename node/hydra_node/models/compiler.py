@@ -35,7 +35,7 @@ def draft_model(
         dataset: CID of the data.
         options: The sponsor's choices.
         note: Receives progress, decisions and changes to the data.
-        is_default: Whether Hydra has chosen the model, so that the job may export a free model in its place.
+        is_default: Whether Hydra has chosen the model, so that the job may export a baseline in its place.
 
     Raises:
         InvalidRequestError: The model, the data and the options do not fit together.

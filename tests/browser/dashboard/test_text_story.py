@@ -107,7 +107,7 @@ def test_a_member_trains_on_the_organizers_texts(tmp_path: Path) -> None:
         while not list(organizer.home.glob("dashboard/*/model-1/output/*.zip")):
             page.wait_for_timeout(1000)
         page.goto(job_link)
-        organizer.sees("#job-outcome", "Accuracy of the free model")
+        organizer.sees("#job-outcome", "Accuracy of the baseline")
         organizer.sees("#job-outcome table", "<b>angry</b>")
         try_by_typing(organizer, "The noodles were awful and made me ill", "<b>angry</b>")
         try_by_typing(organizer, "The noodles were delicious", "happy")

@@ -110,7 +110,7 @@ def reader(tmp_path: Path, texts: Texts) -> Terminal:
 
 def accuracy_without_hydra(model: Path, texts: Texts) -> float:
     labels = {text: label for label in LABELS for text in texts[label][UNSEEN]}
-    answers = run_card_code(model, "result = list(map(predict, inputs))", list(labels))  # it may be the free model
+    answers = run_card_code(model, "result = list(map(predict, inputs))", list(labels))  # it may be the baseline
     return sum(answer == label for answer, label in zip(answers, labels.values(), strict=True)) / len(labels)
 
 

@@ -37,7 +37,7 @@ def duel(rows: int, wins: int, losses: int, *, is_named: bool = False) -> Assess
 def test_a_lead_of_three_rows_in_twenty_is_no_win() -> None:
     found = duel(20, wins=4, losses=1)
     assert found.exports_baseline and found.change.verdict is Verdict.WITHIN_CHANCE
-    assert "better" not in conclude(found) and "the free model is the safer choice, and is exported" in conclude(found)
+    assert "better" not in conclude(found) and "the baseline is the safer choice, and is exported" in conclude(found)
 
 
 @pytest.mark.parametrize(
@@ -58,9 +58,9 @@ def test_the_trained_model_must_be_as_good_and_not_possibly_much_worse(rows, win
 def test_a_named_model_is_exported_with_the_same_sentence() -> None:
     named, default = duel(100, 2, 20, is_named=True), duel(100, 2, 20)
     assert default.exports_baseline and not named.exports_baseline
-    opening = "the trained model is worse than the free model (character n-grams): -18.0 points"
+    opening = "the trained model is worse than the baseline (character n-grams): -18.0 points"
     assert all(
-        conclude(each).startswith(opening) and "the free model wins" in conclude(each) for each in (named, default)
+        conclude(each).startswith(opening) and "the baseline wins" in conclude(each) for each in (named, default)
     )
 
 

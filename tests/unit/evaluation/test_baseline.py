@@ -1,4 +1,4 @@
-"""A free model gives away no single row, and a damaged one is refused."""
+"""A baseline gives away no single row, and a damaged one is refused."""
 
 import numpy as np
 import pytest
@@ -6,7 +6,7 @@ import pytest
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.baseline import ngram_candidate
-from hydra_node.models.exported.free_model import FreeMethod, FreeModel
+from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
 
 
 def test_the_n_grams_do_not_spell_out_an_address_that_one_row_has() -> None:
@@ -20,6 +20,6 @@ def test_the_n_grams_do_not_spell_out_an_address_that_one_row_has() -> None:
 
 @pytest.mark.parametrize("names", [("bias",), ("bias", "root", "output", "feature", "threshold", "left", "right")])
 def test_a_missing_array_or_a_cyclic_tree_is_an_error(names: tuple[str, ...]) -> None:
-    model = FreeModel(FreeMethod.BOOSTING, {name: np.zeros(1, np.int64) for name in names})
+    model = BaselineModel(BaselineMethod.BOOSTING, {name: np.zeros(1, np.int64) for name in names})
     with pytest.raises(UnsupportedModelError, match="damaged"):
         model.predict(np.zeros((1, 1), np.float32))

@@ -7,7 +7,7 @@ import { linePlot } from "./plot.js";
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 
-const FREE_MODEL = "The free model is a simple one, which Hydra fits in seconds without any training by your group.";
+const FREE_MODEL = "The baseline is a simple one, which Hydra fits in seconds without any training by your group.";
 const METRICS = {
   loss: { name: "loss", format: short },
   accuracy: { name: "accuracy", format: percent },
@@ -79,7 +79,7 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
       results,
       "Result",
       verdict,
-      results.reference === "the free model" && nothing(FREE_MODEL),
+      results.reference === "the baseline" && nothing(FREE_MODEL),
       warnings,
       details,
     ),

@@ -2,6 +2,6 @@
 
 For an `mlp` or `cnn`, `usage` describes the checked `weights` and their columns, and `small_model` is the model card's
 code, which reads files and computes the network with NumPy. `transformers_usage` has the code for a pretrained model,
-and `script` runs either from a shell. If a `free_model` beats the trained one, the export holds that instead,
-with the code from `free_usage`.
+and `script` runs either from a shell. If a `baseline_model` beats the trained one, the export holds that instead,
+with the code from `baseline_usage`.
 """

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.datasets.columns import with_role
-from hydra_node.models.exported import free_usage, transformers_usage
+from hydra_node.models.exported import baseline_usage, transformers_usage
 from hydra_node.models.exported import usage as network_usage
-from hydra_node.models.exported.free_model import FreeMethod
+from hydra_node.models.exported.baseline_model import BaselineMethod
 from hydra_node.models.recipe import NetworkRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.system import terminal
 
@@ -66,8 +66,8 @@ _BY_TASK = {
 }
 
 
-def write_script(folder: Path, recipe: Recipe, free_method: FreeMethod | None = None) -> None:
-    """Add the script to an export, which holds a free model if `free_method` is given, and otherwise a trained one.
+def write_script(folder: Path, recipe: Recipe, baseline_method: BaselineMethod | None = None) -> None:
+    """Add the script to an export, which holds a baseline if `baseline_method` is given, and otherwise a trained one.
 
     A sponsor's own module gets no script, since only its author has the code.
     """
@@ -81,8 +81,8 @@ def write_script(folder: Path, recipe: Recipe, free_method: FreeMethod | None = 
         code = transformers_usage.usage_code(recipe)
         reads_pairs = kinds.count("text") > 1 and not recipe.task.generates
         interface = _BY_TASK.get(recipe.task, _TEXT_PAIR if reads_pairs else _TEXT)
-    if free_method:
-        code = free_usage.usage_code(recipe, free_method)
+    if baseline_method:
+        code = baseline_usage.usage_code(recipe, baseline_method)
     text = _SCRIPT.format(placeholder=interface.placeholder, code=code, call=interface.call)
     (folder / SCRIPT_FILE).write_text(text, encoding="utf-8", newline="\n")
 

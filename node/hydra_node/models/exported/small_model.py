@@ -1,4 +1,4 @@
-"""Run an exported `mlp` or `cnn`, or the free model that was exported in its place, with NumPy.
+"""Run an exported `mlp` or `cnn`, or the baseline that was exported in its place, with NumPy.
 
 Hydra copies this module's code into the model's card and `predict.py`, so the module must not import anything from
 Hydra. People run that code, and a stranger may have named the columns and classes. So all names come from the file

@@ -10,7 +10,7 @@ import msgspec
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.features import feature_shape
 from hydra_node.datasets.readers import values
-from hydra_node.models.exported.free_model import FREE_MODEL_FILE
+from hydra_node.models.exported.baseline_model import BASELINE_FILE
 from hydra_node.models.exported.small_model import DESCRIPTION_FILE
 from hydra_node.models.exported.weights import layer_shapes, read_network
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe, SmallModel
@@ -34,17 +34,17 @@ def write_description(folder: Path, recipe: NetworkRecipe) -> None:
     Raises:
         HydraError: The folder holds a network whose tensors do not fit its recipe.
     """
-    is_free = (folder / FREE_MODEL_FILE).exists()
-    if not is_free:
+    is_baseline = (folder / BASELINE_FILE).exists()
+    if not is_baseline:
         read_network(folder)  # which checks a stranger's tensors
     [label] = with_role(recipe.columns, "label")
     description = {
-        "weights": FREE_MODEL_FILE if is_free else WEIGHTS_FILE,
+        "weights": BASELINE_FILE if is_baseline else WEIGHTS_FILE,
         "columns": [_describe_input(column) for column in with_role(recipe.columns, "input")],
         "layers": list(layer_shapes(recipe)),
         "image_shape": feature_shape(recipe.columns)[-2:] if recipe.network is SmallModel.CNN else None,
         "classes": None if recipe.output_scaling else label.names,
-        "scaling": (1.0, 0.0) if is_free else recipe.output_scaling,  # a free model predicts in the label's unit
+        "scaling": (1.0, 0.0) if is_baseline else recipe.output_scaling,  # a baseline predicts in the label's unit
     }
     (folder / DESCRIPTION_FILE).write_text(json.dumps(description), encoding="utf-8")
 

@@ -13,7 +13,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.evaluation.baseline import fit_baseline
 from hydra_node.models.compiler import draft_model
-from hydra_node.models.exported.free_model import FreeMethod
+from hydra_node.models.exported.baseline_model import BaselineMethod
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs.local import plan_locally
 from tests.support.data import save_table
@@ -56,7 +56,7 @@ def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_p
     assert 3000 < exported.metrics["after"]["rmse"] < 9000
     [plan] = (each for each in seen if isinstance(each, events.Plan))
     assert re.search(r"baseline: .*, root mean squared error .* on 300 rows", plan.message)
-    assert re.search(r"free model, cross-validated: .*, root mean squared error", exported.message)
+    assert re.search(r"baseline, cross-validated: .*, root mean squared error", exported.message)
     card = (tmp_path / "out" / "README.md").read_text()
     assert "trained model: root mean squared error" in card and "| root mean squared error |" in card
 
@@ -101,7 +101,7 @@ def test_the_baseline_for_images_is_a_linear_model(ipfs):
     columns = [Column("x", "array", shape=(2, 2), dtype="float32"), Column("label", "category", "label", ("a", "b"))]
     rows = [{"x": np.full((2, 2), n % 2 + n / 1000, np.float32), "label": n % 2} for n in range(40)]
     _, baseline = draft_with_baseline(ipfs, "cnn", columns, rows)
-    assert (baseline.score.value, baseline.method, baseline.score.rows) == (1, FreeMethod.LINEAR, 40)
+    assert (baseline.score.value, baseline.method, baseline.score.rows) == (1, BaselineMethod.LINEAR, 40)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The request of a job decides whether its export may be the free model."""
+"""The request of a job decides whether its export may be the baseline."""
 
 from pathlib import Path
 from unittest.mock import MagicMock

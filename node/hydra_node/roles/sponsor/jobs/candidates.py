@@ -23,7 +23,7 @@ from hydra_node.evaluation.results import Assessment
 from hydra_node.events import begin_stage, counted
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.exported.free_model import FREE_MODEL_FILE, FreeMethod
+from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.roles.sponsor.jobs import records
@@ -75,7 +75,7 @@ class Candidates:
 
     @cached_property
     def baseline_folder(self) -> Path:
-        """The free model or, if the job has none, the untrained model, in the same form as `trained_folder`."""
+        """The baseline or, if the job has none, the untrained model, in the same form as `trained_folder`."""
         validation = self.trained.validation
         if not (validation and validation.baseline):
             folder = self._save("untrained", self.program.read_parameters())
@@ -84,9 +84,9 @@ class Candidates:
 
                 allow_all_tokens(folder)
             return folder
-        needs_pretrained_model = validation.baseline.method == FreeMethod.EMBEDDINGS
+        needs_pretrained_model = validation.baseline.method == BaselineMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
-        (folder / FREE_MODEL_FILE).write_bytes(validation.free_model)
+        (folder / BASELINE_FILE).write_bytes(validation.baseline_model)
         return folder
 
     @cached_property
@@ -130,7 +130,7 @@ class Candidates:
                 self.contender("the trained model", self.trained_folder),
                 chosen._replace(name=f"{name} (baseline)"),
             ]
-        other = "the free model" if validation.baseline else "the untrained model"
+        other = "the baseline" if validation.baseline else "the untrained model"
         return [self.contender(other, self.baseline_folder), chosen]
 
     def contender(self, name: str, folder: Path) -> "Contender":
@@ -143,8 +143,8 @@ class Candidates:
         trained = self.trained
         data = self._dataset_if_available()
         held_out: set[int] = set()
-        is_free_model = (folder / FREE_MODEL_FILE).exists()  # which is fitted on the held-out rows too
-        if data and trained.validation and not is_free_model:
+        is_baseline = (folder / BASELINE_FILE).exists()  # which is fitted on the held-out rows too
+        if data and trained.validation and not is_baseline:
             training = split_dataset(data, trained.validation.share).training
             held_out = set(range(len(data))).difference(training.tolist())
         return Contender(name, folder, trained.job_id, data, held_out)

@@ -135,7 +135,7 @@ def evaluate(
                     sources.append(model)
                     continue
                 trained = await find_model(session.reader, ipfs, home, model)
-                # A free model is fitted on the held-out rows too, so only trained models can be compared on those.
+                # A baseline is fitted on the held-out rows too, so only trained models can be compared on those.
                 candidates = open_candidates(ipfs, trained, home, wants_trained=bool(holdout.only_rows))
                 sources.append(stack.enter_context(candidates))
             return await _evaluate(session, ipfs, sources, holdout, report)

@@ -22,7 +22,7 @@ from hydra_node.events import Busy, Listener, ModelExported
 from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
-from hydra_node.models.exported.free_model import FreeModel
+from hydra_node.models.exported.baseline_model import BaselineModel
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
 from hydra_node.models.exported.usage import write_description
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
@@ -71,8 +71,8 @@ def write_folder(candidates: Candidates, folder: Path, outcome: Outcome | None =
     recipe = candidates.recipe
     card = _card(candidates, outcome)
     shutil.move(candidates.chosen_folder, folder)
-    free_model = FreeModel.read(folder)
-    write_script(folder, recipe, free_model.method if free_model else None)
+    baseline_model = BaselineModel.read(folder)
+    write_script(folder, recipe, baseline_model.method if baseline_model else None)
     if isinstance(recipe, NetworkRecipe):
         write_description(folder, recipe)
     (folder / CARD_FILE).write_bytes(card)
@@ -114,7 +114,7 @@ def describe_export(trained: TrainedModel, assessment: Assessment | None, path: 
     if assessment and assessment.exports_baseline:
         headline = f"{path}: the untrained model of {origin}"
         if assessment.baseline:
-            headline = f"{path}: the free model of {origin}, fitted on {assessment.baseline.fitted_rows:,} rows"
+            headline = f"{path}: the baseline of {origin}, fitted on {assessment.baseline.fitted_rows:,} rows"
         option = f"job export {trained.job_id} --step {trained.step}" if trained.job_id else "job create with --model"
         further = (*further, f"to get the trained model instead, run {option}")
     lines = [

@@ -9,8 +9,8 @@ from hydra_node.datasets.exporting.card import describe_consent, escape_markdown
 from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
 from hydra_node.evaluation.results import Assessment
 from hydra_node.evaluation.validation_text import describe_results, markdown_table
-from hydra_node.models.exported import free_usage
-from hydra_node.models.exported.free_model import FreeMethod
+from hydra_node.models.exported import baseline_usage
+from hydra_node.models.exported.baseline_model import BaselineMethod
 from hydra_node.models.exported.script import SCRIPT_FILE
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.exported.usage import usage_code
@@ -60,10 +60,10 @@ def _license_header(model_license: str, terms: Sequence[DataTerms]) -> dict[str,
     return {"license": "other", "base_model_license": model_license}
 
 
-def _usage(recipe: Recipe, free_method: FreeMethod | None) -> str:
+def _usage(recipe: Recipe, baseline_method: BaselineMethod | None) -> str:
     from_a_shell = f"To try the model from a shell, run `python {SCRIPT_FILE}`, which holds the code below.\n\n"
-    if free_method and not isinstance(recipe, ModuleRecipe):
-        return f"{from_a_shell}```python\n{free_usage.usage_code(recipe, free_method)}\n```\n"
+    if baseline_method and not isinstance(recipe, ModuleRecipe):
+        return f"{from_a_shell}```python\n{baseline_usage.usage_code(recipe, baseline_method)}\n```\n"
     if isinstance(recipe, TransformersRecipe):
         return from_a_shell + describe_usage(recipe)
     if isinstance(recipe, NetworkRecipe):
@@ -150,17 +150,17 @@ def render_card(
         facts["Input columns"] = _describe_columns(recipe, "input")
         facts["Predicted column"] = _describe_columns(recipe, "label")
     verification = _describe_verification(trained)
-    free_method = None
+    baseline_method = None
     if assessment and assessment.baseline and assessment.exports_baseline:
-        free_method = FreeMethod(assessment.baseline.method)
+        baseline_method = BaselineMethod(assessment.baseline.method)
         facts = {name: value for name, value in facts.items() if name in _FACTS_OF_THE_DATA}
-        facts["Model"] = f"{free_method}, fitted with scikit-learn on {assessment.baseline.fitted_rows:,} rows"
-        if free_method is FreeMethod.NGRAMS:
+        facts["Model"] = f"{baseline_method}, fitted with scikit-learn on {assessment.baseline.fitted_rows:,} rows"
+        if baseline_method is BaselineMethod.NGRAMS:
             facts["Privacy"] = "the model lists pieces of words from its data, which can reveal names that recur there"
         verification = "This model was fitted on its sponsor's own machine. It contains none of the job's training."
-        if free_method is FreeMethod.EMBEDDINGS:
+        if baseline_method is BaselineMethod.EMBEDDINGS:
             facts["Base model"] = origin.model
-            header["pipeline_tag"] = ""  # a pipeline would not use the free model's output layer
+            header["pipeline_tag"] = ""  # a pipeline would not use the baseline's output layer
         else:
             header = _license_header("", origin.data_terms)
     elif assessment and assessment.exports_baseline:
@@ -173,5 +173,5 @@ def render_card(
         metrics=_metrics_section(trained, assessment),
         test_results=test_results,
         verification=verification,
-        usage=_usage(recipe, free_method),
+        usage=_usage(recipe, baseline_method),
     )

@@ -165,7 +165,7 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
         with _preparing_validation(ipfs, request, draft) as finish_validation:
             program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
             program_cid = ipfs.add(folder)
-            report(Busy("fitting a simple model to compare with"))
+            report(Busy("fitting the baseline, a simple model to compare with"))
             prepared = finish_validation()
         other_sizes, defaults = draft.other_sizes, draft.defaults
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
@@ -268,7 +268,7 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
         rows=tuple(fitted.rows[:MAX_ASSESSED_ROWS]),
         baseline=fitted.summary,
         baseline_predictions=tuple(fitted.predictions[:MAX_ASSESSED_ROWS]),
-        free_model=fitted.model.to_bytes(),
+        baseline_model=fitted.model.to_bytes(),
     )
 
 

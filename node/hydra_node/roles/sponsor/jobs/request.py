@@ -55,7 +55,7 @@ class JobRequest(Options):
     """Hub name, folder, "mlp" or "cnn". Default: by the data.
 
     "mlp" and "cnn" train from scratch. "auto" chooses "mlp" for a table, and otherwise a small pretrained model.
-    With "auto", the export is a free model, such as character n-grams, unless training does at least as well.
+    With "auto", the export is a baseline, such as character n-grams, unless training does at least as well.
     The exported folder of a fine-tuned model continues from that model.
     It may also be your own `nn.Module`, which is not modified. A module trains in float32 and in its current mode, and
     parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.

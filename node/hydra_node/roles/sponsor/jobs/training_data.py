@@ -10,7 +10,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.exported.free_model import FREE_MODEL_FILE
+from hydra_node.models.exported.baseline_model import BASELINE_FILE
 from hydra_node.models.exported.small_model import DESCRIPTION_FILE
 from hydra_node.models.recipe import (
     AUTO_MODEL,
@@ -96,7 +96,7 @@ def warn_of_recordings(ipfs: IpfsClient, dataset: Cid, report: Listener, *, is_h
 def _reject_final_export(model: str | Path) -> None:
     """Raise InvalidOptionError if `--model` names the export of a scikit-learn baseline, an `mlp` or a `cnn`."""
     folder = Path(model).expanduser()
-    is_small_model = (folder / FREE_MODEL_FILE).is_file() or (folder / DESCRIPTION_FILE).is_file()
+    is_small_model = (folder / BASELINE_FILE).is_file() or (folder / DESCRIPTION_FILE).is_file()
     is_transformer = (folder / "config.json").is_file()
     if is_small_model and not is_transformer and str(model) not in MODEL_KEYWORDS:
         raise InvalidOptionError(

@@ -1,4 +1,4 @@
-"""A default job exports a free model unless training matches it, and that export works without Hydra."""
+"""A default job exports a baseline unless training matches it, and that export works without Hydra."""
 
 import json
 from dataclasses import replace
@@ -10,7 +10,7 @@ import pytest
 
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, events
 from hydra_node.evaluation.metrics import Metric, Verdict
-from hydra_node.models.exported.free_model import FreeMethod, FreeModel
+from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
 from hydra_node.roles.sponsor.jobs import training_data
 from tests.support.data import save_table
 from tests.support.model_cards import predictions, run_card_code, run_script
@@ -53,10 +53,10 @@ def reviews(rows: int, seed: int, words=("apik", "elek", "biasa")) -> pd.DataFra
 @pytest.mark.parametrize(
     ("rule", "method"),
     [
-        (lambda rows: np.where((rows.x > 0) ^ (rows.town == "n"), "yes", "no"), FreeMethod.BOOSTING),
-        (lambda rows: np.select([abs(rows.x) > 1, rows.y > 0], ["far", "up"], "down"), FreeMethod.BOOSTING),
-        (lambda rows: 1000 * (abs(rows.x) > 1) + rows.y, FreeMethod.BOOSTING),
-        (lambda rows: 1000 * rows.x + rows.y, FreeMethod.LINEAR),
+        (lambda rows: np.where((rows.x > 0) ^ (rows.town == "n"), "yes", "no"), BaselineMethod.BOOSTING),
+        (lambda rows: np.select([abs(rows.x) > 1, rows.y > 0], ["far", "up"], "down"), BaselineMethod.BOOSTING),
+        (lambda rows: 1000 * (abs(rows.x) > 1) + rows.y, BaselineMethod.BOOSTING),
+        (lambda rows: 1000 * rows.x + rows.y, BaselineMethod.LINEAR),
     ],
     ids=["two classes", "three classes", "steps", "line"],
 )
@@ -64,8 +64,8 @@ def test_a_table_s_free_model_predicts_what_was_reported(client, tmp_path, rule,
     test = table(rule, 100, 2)
     data = save_table(tmp_path / "train.parquet", table(rule, 300, 1))
     exported = client.train_locally(JobRequest(data=data, training=BARELY), tmp_path / "out")
-    assert "the free model wins, and is exported" in exported.message
-    assert FreeModel.read(tmp_path / "out").method is method
+    assert "the baseline wins, and is exported" in exported.message
+    assert BaselineModel.read(tmp_path / "out").method is method
 
     [outcome] = client.evaluate(tmp_path / "out", test=save_table(tmp_path / "test.parquet", test))
     answers = np.array(predictions(tmp_path / "out", test))
@@ -88,8 +88,8 @@ def test_n_grams_are_exported_for_a_language_that_the_model_lacks(client, seen, 
     [plan] = [each for each in seen if isinstance(each, events.Plan)]
     assert len(plan.message.splitlines()) <= 8 and "baseline: character n-grams, accuracy" in plan.message
     assert "training may gain nothing" in seen[seen.index(plan) + 1].message
-    assert "the free model wins, and is exported" in exported.message
-    assert "the free model wins" in (out / "README.md").read_text(encoding="utf-8")
+    assert "the baseline wins, and is exported" in exported.message
+    assert "the baseline wins" in (out / "README.md").read_text(encoding="utf-8")
     metrics = json.loads((out / "metrics.json").read_text())
     assert metrics["assessment"]["exports_baseline"]
     assert metrics["after"]["accuracy"] == plan.baseline["score"]["value"] > metrics["trained"]["accuracy"]
@@ -107,7 +107,7 @@ def test_frozen_embeddings_are_exported_and_predict_what_was_reported(client, tm
     test = reviews(40, 2)
     data = save_table(tmp_path / "train.parquet", reviews(200, 1))
     client.train_locally(JobRequest(data=data, training=BARELY), tmp_path / "out")
-    assert FreeModel.read(tmp_path / "out").method is FreeMethod.EMBEDDINGS
+    assert BaselineModel.read(tmp_path / "out").method is BaselineMethod.EMBEDDINGS
     [outcome] = client.evaluate(tmp_path / "out", test=save_table(tmp_path / "test.parquet", test))
     answers = run_card_code(tmp_path / "out", "result = [predict(each) for each in inputs]", list(test.text))
     assert outcome.overall.score.value == np.mean(answers == test.label)
@@ -125,8 +125,8 @@ def test_a_named_model_is_exported_and_one_command_shows_that_it_is_worse(client
     request = JobRequest(data=save_table(tmp_path / "train.parquet", table(rule, 300, 1)), training=BARELY)
     client.train_locally(request, tmp_path / "free")
     exported = client.train_locally(replace(request, model="mlp"), tmp_path / "named")
-    assert "the free model wins, but you get the model that you asked for" in exported.message
-    assert FreeModel.read(tmp_path / "named") is None
+    assert "the baseline wins, but you get the model that you asked for" in exported.message
+    assert BaselineModel.read(tmp_path / "named") is None
     test = save_table(tmp_path / "test.parquet", table(rule, 200, 2))
     _, named = client.evaluate(tmp_path / "free", tmp_path / "named", test=test)
     assert named.overall.change.verdict is Verdict.WORSE and named.reference == str(tmp_path / "free")

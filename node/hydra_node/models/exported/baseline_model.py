@@ -1,6 +1,6 @@
-"""A free model as plain arrays, which an export stores in `baseline.safetensors`.
+"""A baseline as plain arrays, which an export stores in `baseline.safetensors`.
 
-A free model is one that scikit-learn fits in seconds on the sponsor's machine. `evaluation.baseline` fits several and
+A baseline is a model that scikit-learn fits in seconds on the sponsor's machine. `evaluation.baseline` fits several and
 keeps the best as the job's baseline. scikit-learn can save an estimator only as a pickle, which runs code when it is
 loaded, so the fitted numbers are copied into arrays, from which a few lines of NumPy compute the same scores.
 """
@@ -21,14 +21,14 @@ from numpy.typing import NDArray
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.exported.small_model import sum_trees
 
-FREE_MODEL_FILE = "baseline.safetensors"
+BASELINE_FILE = "baseline.safetensors"
 NGRAM_LENGTHS = (1, 5)
 MAX_NGRAM_CHARACTERS = 2000
 """The length to which a text is cut before its n-grams are counted."""
 
 
-class FreeMethod(StrEnum):
-    """The kinds of free model, by the names under which a sponsor reads of them."""
+class BaselineMethod(StrEnum):
+    """The kinds of baseline, by the names under which a sponsor reads of them."""
 
     NGRAMS = "character n-grams"
     EMBEDDINGS = "frozen embeddings"
@@ -37,8 +37,8 @@ class FreeMethod(StrEnum):
 
 
 @dataclass(frozen=True)
-class FreeModel:
-    """A fitted free model, which maps features to one score for each class, or to one number.
+class BaselineModel:
+    """A fitted baseline, which maps features to one score for each class, or to one number.
 
     Attributes:
         method: The kind of model, which determines the features and the arrays.
@@ -49,25 +49,25 @@ class FreeModel:
         ngrams: For character n-grams, the n-gram that each feature counts.
     """
 
-    method: FreeMethod
+    method: BaselineMethod
     arrays: dict[str, NDArray[Any]]
     classes: list[str] = field(default_factory=list)
     ngrams: list[str] = field(default_factory=list)
 
     @classmethod
     def read(cls, folder: Path) -> Self | None:
-        """Return the free model in an exported folder, or None if the folder holds a trained model.
+        """Return the baseline in an exported folder, or None if the folder holds a trained model.
 
         Raises:
             UnsupportedModelError: The file is damaged.
         """
-        file = folder / FREE_MODEL_FILE
+        file = folder / BASELINE_FILE
         if not file.is_file():
             return None
         with _explain_damage(), safetensors.safe_open(file, framework="numpy") as opened:
             metadata = opened.metadata() or {}
             classes, ngrams = json.loads(metadata["classes"]), json.loads(metadata["ngrams"])
-            return cls(FreeMethod(metadata["method"]), safetensors.numpy.load_file(file), classes, ngrams)
+            return cls(BaselineMethod(metadata["method"]), safetensors.numpy.load_file(file), classes, ngrams)
 
     def to_bytes(self) -> bytes:
         """Return the contents of the file that `read` reads."""
@@ -78,7 +78,7 @@ class FreeModel:
     def predict(self, features: Any) -> list[str] | list[float]:
         """Return the class name or the number for each row of `features`, a dense or sparse matrix (N, features)."""
         with _explain_damage():
-            if self.method is FreeMethod.BOOSTING:
+            if self.method is BaselineMethod.BOOSTING:
                 scores = sum_trees(self.arrays, features)
             else:
                 scores = features @ self.arrays["weight"].T + self.arrays["bias"]
@@ -96,19 +96,17 @@ class FreeModel:
 
 @contextmanager
 def _explain_damage() -> Iterator[None]:
-    """Raise UnsupportedModelError if a free model's file cannot be read, or its arrays do not fit together."""
+    """Raise UnsupportedModelError if a baseline's file cannot be read, or its arrays do not fit together."""
     try:
         yield
     except (safetensors.SafetensorError, LookupError, TypeError, ValueError) as error:
-        raise UnsupportedModelError(
-            f"{FREE_MODEL_FILE} is damaged: {error}", remedy="export the model again"
-        ) from error
+        raise UnsupportedModelError(f"{BASELINE_FILE} is damaged: {error}", remedy="export the model again") from error
 
 
 def ngram_vectorizer(**options: Any) -> Any:
     """Return a scikit-learn `TfidfVectorizer` for character n-grams, with further `options`.
 
-    The code on a model's card, in `free_usage`, must count n-grams in the same way.
+    The code on a model's card, in `baseline_usage`, must count n-grams in the same way.
     """
     from sklearn.feature_extraction.text import TfidfVectorizer  # the base installation lacks scikit-learn
 

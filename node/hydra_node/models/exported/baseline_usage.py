@@ -1,14 +1,14 @@
-"""The code that runs an exported free model without Hydra, as its card shows it and as its `predict.py` holds it."""
+"""The code that runs an exported baseline without Hydra, as its card shows it and as its `predict.py` holds it."""
 
 from hydra_node.models.exported import transformers_usage, usage
-from hydra_node.models.exported.free_model import FREE_MODEL_FILE, MAX_NGRAM_CHARACTERS, NGRAM_LENGTHS, FreeMethod
+from hydra_node.models.exported.baseline_model import BASELINE_FILE, MAX_NGRAM_CHARACTERS, NGRAM_LENGTHS, BaselineMethod
 from hydra_node.models.recipe import NetworkRecipe, TransformersRecipe
 
 _LOAD_ARRAYS = f"""\
 import json
 from safetensors import safe_open
 
-file = safe_open("{FREE_MODEL_FILE}", framework="numpy")
+file = safe_open("{BASELINE_FILE}", framework="numpy")
 weight, bias = file.get_tensor("weight"), file.get_tensor("bias")
 CLASSES = json.loads(file.metadata()["classes"])
 """
@@ -36,14 +36,14 @@ _CLASSIFY_EMBEDDING = """\
 """
 
 
-def usage_code(recipe: NetworkRecipe | TransformersRecipe, method: FreeMethod) -> str:
-    """Return Python code that defines `predict` for a free model, to be run in the exported folder.
+def usage_code(recipe: NetworkRecipe | TransformersRecipe, method: BaselineMethod) -> str:
+    """Return Python code that defines `predict` for a baseline, to be run in the exported folder.
 
     The function takes the same arguments as that of the job's trained model, whose `recipe` is given.
     """
     if isinstance(recipe, NetworkRecipe):
-        return usage.usage_code()  # it runs a free model too
-    if method is FreeMethod.NGRAMS:
+        return usage.usage_code()  # it runs a baseline too
+    if method is BaselineMethod.NGRAMS:
         return _NGRAMS
     loading = transformers_usage.loading_code(recipe)
     return f"{loading}\n{_LOAD_ARRAYS}{transformers_usage.input_code(recipe)}{_CLASSIFY_EMBEDDING}"
