@@ -9,6 +9,7 @@ With few rows or many disagreements, only a clear win does that.
 
 from collections.abc import Sequence
 
+from hydra_node.datasets.columns import abbreviate
 from hydra_node.evaluation import groups, statistics
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict, gives_one_answer
 from hydra_node.evaluation.results import Assessment, Baseline, Example, Slice, Validation
@@ -121,8 +122,11 @@ def _find_caveats(validation: Validation, trained: Sequence[Prediction], exporte
         if (exported.low or 0) <= baseline.commonest_share:
             share = baseline.metric.format_value(baseline.commonest_share)
             caveats.append(f"always answering the most common class scores {share}, which this does not clearly beat")
-        if len({each.truth for each in trained}) == 1:
+        tested = {each.truth for each in trained}
+        if len(tested) == 1:
             caveats.append("all held-out rows have the same class, so they say nothing about any other")
+        elif untested := [name for name in baseline.classes if name not in tested]:
+            caveats.append(f"the score says nothing about classes that no held-out row has: {abbreviate(untested)}")
     return caveats
 
 

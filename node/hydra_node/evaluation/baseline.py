@@ -4,7 +4,7 @@ The candidates are character n-grams and the pretrained model's frozen embedding
 photos, and boosted trees and a linear model for tables. On a language that the pretrained model does not know, the
 n-grams often beat anything that training achieves.
 
-A job on 300 rows holds out only 30, on which an accuracy is uncertain by 16 points. The free models are cheap enough
+A job on 300 rows holds out only 30, on which an accuracy is uncertain by 16 points. The baselines are cheap enough
 to be cross-validated instead, which scores every row. The first fold consists of the job's held-out rows, so that the
 trained model can later be compared with the baseline on the same rows, after both have learned from the same rows.
 """
@@ -88,7 +88,7 @@ class FittedBaseline(NamedTuple):
 
 
 def fit_baseline(data: sharded.DatasetReader, drafted: Draft, recipe: KnownRecipe) -> FittedBaseline | None:
-    """Fit the free models for a job's task, and return the best. Blocking.
+    """Fit the baselines for a job's task, and return the best. Blocking.
 
     Args:
         data: The sponsor's dataset.
@@ -121,7 +121,7 @@ def choose_baseline(
     """Cross-validate the `candidates` on the same rows, and fit the best one on all of its rows.
 
     Args:
-        candidates: The free models to choose from.
+        candidates: The baselines to choose from.
         split: The job's split, whose held-out rows are the first fold.
         label: The column to predict.
         untrained: The predictions of the job's model before training, by row. Default: those of the frozen embeddings,
@@ -152,14 +152,15 @@ def choose_baseline(
         shared = [row for row in by_row if row in untrained]
         pair = ([predictions[row] for row in shared] for predictions in (untrained, by_row))
         start = statistics.compare(metric, *pair, variance_factor=copies)
-    [(_, commonest)] = Counter(each.truth for each in by_row.values()).most_common(1)
+    class_sizes = Counter(each.truth for each in by_row.values() if metric is Metric.ACCURACY)
     summary = Baseline(
         method=best.method.value,
         metric=metric,
         score=scores[best.method],
         held_out=statistics.estimate(metric, held_out, variance_factor=copies),
         fitted_rows=len(best.rows),
-        commonest_share=commonest / len(by_row) if metric is Metric.ACCURACY else 0.0,
+        commonest_share=max(class_sizes.values(), default=0) / len(by_row),
+        classes=tuple(sorted(class_sizes)),
         untrained=start,
         has_failed=has_failed[best.method],
     )
@@ -259,7 +260,7 @@ def embedding_candidate(embeddings: FrozenEmbeddings, labels: Labels, label: Col
 
 
 def _table_candidates(data: sharded.DatasetReader, rows: Indices, recipe: NetworkRecipe) -> Iterator[Candidate]:
-    """Yield the free models that read the same features as a built-in network."""
+    """Yield the baselines that read the same features as a built-in network."""
     [label] = with_role(recipe.columns, "label")
     parts, values = [], []
     for start in range(0, len(rows), _READ_ROWS):

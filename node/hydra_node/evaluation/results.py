@@ -20,6 +20,7 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
         held_out: The score on the job's held-out rows, when the model is fitted on the job's training rows.
         fitted_rows: The number of rows on which the exported model is fitted, held-out ones included.
         commonest_share: For a classifier, the accuracy of always answering the most common class.
+        classes: For a classifier, the names of the classes among the cross-validated rows.
         untrained: How the job's own model compares with the baseline before any training.
         has_failed: Whether the baseline gives one answer for everything.
     """
@@ -30,6 +31,7 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
     held_out: Estimate
     fitted_rows: int = 0
     commonest_share: float = 0.0
+    classes: tuple[str, ...] = ()
     untrained: Change | None = None
     has_failed: bool = False
 

@@ -73,14 +73,17 @@ def compare(
         standard_error = math.sqrt(variance_factor * (changed + 1)) / rows
         margin = float(stats.norm.ppf(_QUANTILE)) * standard_error
         p_value = float(2 * stats.norm.sf(abs(differences.mean()) / standard_error))
-    elif np.allclose(differences, differences[0], atol=0):  # without any variance, only a sign test is defined
-        p_value = min(1.0, 2 * 0.5**changed)
+    elif np.allclose(differences, differences[0], atol=0):  # without any variance, only the bound below applies
+        p_value = 0.0
     else:
         standard_error = math.sqrt(variance_factor) * float(stats.sem(differences))
         margin = float(stats.t.ppf(_QUANTILE, rows - 1)) * standard_error
         if metric is Metric.RMSE:  # the differences are those of squares, and a - b = (a^2 - b^2) / (a + b)
             margin /= score.value + before.value
         p_value = float(2 * stats.t.sf(abs(differences.mean()) / standard_error, rows - 1))
+    # Both tests assume a normal distribution, which a handful of rows cannot justify. Without that assumption, even a
+    # model that wins every changed row is only as unlikely as so many tosses of a coin that all fall alike.
+    p_value = max(p_value, min(1.0, 2 * 0.5**changed))
     difference = score.value - before.value
     return Change(before, difference, margin, p_value, _verdict(metric, difference, p_value))
 

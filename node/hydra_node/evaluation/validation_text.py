@@ -26,14 +26,21 @@ def describe_baseline(baseline: Baseline) -> str:
     return f"{text}; it {ONE_ANSWER}" if baseline.has_failed else text
 
 
-def warn_of_weak_start(baseline: Baseline, *, is_paid: bool) -> str:
-    """Return a warning for a plan whose untrained model is clearly worse than the baseline, or else ""."""
+def warn_of_strong_baseline(baseline: Baseline, *, is_paid: bool) -> str:
+    """Return a warning for a job's plan if training is unlikely to beat the baseline, and otherwise "".
+
+    That is so if the baseline makes no mistake, or if it is clearly better than the model from which training starts.
+    """
+    effort = "paying for training" if is_paid else "training"
+    if baseline.metric is Metric.ACCURACY and baseline.score.value == 1:
+        return f"warning: {effort} may gain nothing, since the baseline gets all {baseline.score.rows:,} rows right"
     start = baseline.untrained
     if start is None or start.verdict is not Verdict.WORSE or baseline.has_failed:
         return ""
-    gap = baseline.metric.format_difference(start.difference)
-    effort = "paying for training" if is_paid else "training"
-    return f"warning: {effort} may gain nothing, since the untrained model is clearly worse than the baseline ({gap})"
+    score = baseline.metric.format_value(start.reference.value)
+    return (
+        f"warning: {effort} may gain nothing: it has to catch up with the baseline, whose {baseline.metric} is {score}"
+    )
 
 
 def describe_point(curve: ValidationCurve, point: CurvePoint) -> str:
@@ -91,8 +98,8 @@ def describe_assessment(assessment: Assessment) -> list[str]:
     change = assessment.change
     voices = f" of {pluralize(assessment.speakers, 'speaker')} whom it has not heard" if assessment.speakers else ""
     lines = [conclude(assessment), f"trained model: {metric} {assessment.trained.format(metric)}{voices}"]
-    reference = "free" if baseline else "untrained"
-    lines.append(f"{reference} model on the same rows: {metric} {metric.format_value(change.reference.value)}")
+    reference = "baseline" if baseline else "untrained model"
+    lines.append(f"{reference} on the same rows: {metric} {metric.format_value(change.reference.value)}")
     if assessment.voices:
         lines[1:] = _describe_voices(assessment.voices, voices)
     if baseline:

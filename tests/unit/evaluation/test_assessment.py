@@ -8,7 +8,12 @@ from hydra_node.evaluation.assessment import assess
 from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict, predict_label
 from hydra_node.evaluation.results import Assessment, Baseline, Validation
 from hydra_node.evaluation.transcripts import count_character_errors
-from hydra_node.evaluation.validation_text import conclude, describe_assessment, describe_examples
+from hydra_node.evaluation.validation_text import (
+    conclude,
+    describe_assessment,
+    describe_examples,
+    warn_of_strong_baseline,
+)
 
 SCORE = Estimate(0.75, 0.7, 0.8, 300)
 
@@ -156,3 +161,28 @@ def test_speech_is_reported_for_both_models_by_speaker_with_its_loops() -> None:
     assert before.startswith("untrained model: character error 80.0% (") and "word error 87.5% (" in before
     assert weakest.startswith("speaker=bo, trained model") and "1 of 2 clips" in weakest
     assert strongest.startswith("speaker=ann, trained model: character error 10.0% (")
+
+
+def test_a_perfect_score_names_the_classes_that_it_does_not_cover() -> None:
+    rows = answers([True] * 40)
+    baseline = Baseline(method="trees", metric=Metric.ACCURACY, score=SCORE, held_out=SCORE, classes=("a", "b", "oak"))
+    found = assess(Metric.ACCURACY, Validation(baseline=baseline), rows, rows)
+    assert found and found.trained.value == 1
+    [caveat] = found.caveats
+    assert "no held-out row has" in caveat and "oak" in caveat
+
+
+@pytest.mark.parametrize(
+    ("rows", "verdict"), [(2, Verdict.WITHIN_CHANCE), (5, Verdict.WITHIN_CHANCE), (8, Verdict.BETTER)]
+)
+def test_a_handful_of_rows_shows_no_gain_however_large(rows: int, verdict: Verdict) -> None:
+    trained = [Prediction(1 + row / 10, 100) for row in range(rows)]
+    untrained = [Prediction(90, 100)] * rows
+    assert statistics.compare(Metric.CHARACTER_ERROR, trained, untrained).verdict is verdict
+
+
+def test_a_plan_warns_of_a_baseline_that_cannot_be_beaten() -> None:
+    perfect = Estimate(1.0, 0.98, 1.0, 300)
+    for score, is_warned in ((perfect, True), (SCORE, False)):
+        baseline = Baseline(method="trees", metric=Metric.ACCURACY, score=score, held_out=score)
+        assert ("may gain nothing" in warn_of_strong_baseline(baseline, is_paid=False)) is is_warned

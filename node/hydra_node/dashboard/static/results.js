@@ -22,7 +22,7 @@ const SCORE_COLUMNS = [
       h("a", { id: `result-${job.number}`, href: `#job/${job.number}` }, `${job.number}. `, h("bdi", {}, job.title)),
   ],
   ["Measure", (job) => job.score.metric],
-  ["Without training", ({ score }) => figure(score.metric, score.change.reference.value), "number"],
+  ["Baseline", ({ score }) => figure(score.metric, score.change.reference.value), "number"],
   ["Trained", ({ score }) => h("strong", {}, figure(score.metric, score.trained.value)), "number"],
   ["95% interval", ({ score }) => interval(score.metric, score.trained), "number"],
   ["Tested on", ({ score }) => count(score.trained.rows), "number"],
@@ -113,8 +113,9 @@ function recordButton(use) {
   return record;
 }
 
-/** Create the control for one of a table's columns: a menu for a category, and otherwise a line of text. */
-function cellControl({ names = [] }, index) {
+/** Create the control for one of a table's columns: a menu for a category, or a field for a number or a text. */
+function cellControl({ kind, names = [] }, index) {
+  if (kind === "number") return h("input", { id: `try-cell-${index}`, type: "number", step: "any" });
   const options = names.map((name) => h("option", { value: name }, name));
   return h(options.length > 0 ? "select" : "input", { id: `try-cell-${index}` }, options);
 }

@@ -61,14 +61,14 @@ function planPanel(task, choices) {
   const helpers = plan.spec.browsers
     ? "No computer is ready."
     : "No computer is ready, and browser tabs cannot train this model.";
-  const free = plan.baseline && `If training does not beat a simple model (${plan.baseline.method}), you get that one.`;
+  const fallback = plan.baseline && "If training does not beat the baseline, a simple model, you get that one.";
   return panel(
     ["Plan for ", h("bdi", {}, task.action.title)],
     h(
       "p",
       {},
       `The model learns from ${count(plan.train_samples)} samples, and is tested on ${count(plan.validation_samples)} others. `,
-      free,
+      fallback,
     ),
     notes("train", task),
     quick?.computers === 0 && h("p", { class: "warning" }, `${helpers} You can start now, and the job waits for one.`),

@@ -7,7 +7,8 @@ import { linePlot } from "./plot.js";
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 
-const FREE_MODEL = "The baseline is a simple one, which Hydra fits in seconds without any training by your group.";
+const ABOUT_BASELINE =
+  "The baseline is a simple model, which Hydra fits in seconds without any training by your group.";
 const METRICS = {
   loss: { name: "loss", format: short },
   accuracy: { name: "accuracy", format: percent },
@@ -53,7 +54,7 @@ export function tiles(page) {
   const budget = ["of ", amount(page.reward_wei), ", with fees"];
   const done = `${Math.floor((100 * certified) / steps)}%`;
   return [
-    metricTile(page),
+    !page.assessment?.outcome && metricTile(page), // the result has the same score, with a more careful interval
     tile("Progress", [done, progressBar(certified, steps, "Progress")], `${count(certified)} of ${count(steps)} steps`),
     timeTile(page),
     !isHosted() && tile(page.ended ? "Spend" : "Estimated spend", amount(page.spent_wei), budget),
@@ -71,7 +72,7 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
   ];
   const verdict = h("p", { class: hasFailed ? "bad" : "" }, h("strong", {}, `${capitalized(conclusion)}.`));
   const figures = scores.map((line) => nothing(line));
-  if (!results) return panel("A simple model, for comparison", verdict, figures);
+  if (!results) return panel("The baseline, for comparison", verdict, figures);
   const warnings = caveats.map((each) => h("p", { class: "warning" }, `${capitalized(each)}.`));
   const details = h("details", { id: "all-scores" }, h("summary", {}, "All figures"), figures);
   return [
@@ -79,7 +80,7 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
       results,
       "Result",
       verdict,
-      results.reference === "the baseline" && nothing(FREE_MODEL),
+      results.reference === "the baseline" && nothing(ABOUT_BASELINE),
       warnings,
       details,
     ),

@@ -15,7 +15,7 @@ from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.evaluation.curve import PATIENCE
-from hydra_node.evaluation.validation_text import describe_baseline, warn_of_weak_start
+from hydra_node.evaluation.validation_text import describe_baseline, warn_of_strong_baseline
 from hydra_node.events import Listener, Notice, Plan
 from hydra_node.models import phones
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
@@ -122,8 +122,8 @@ def _show(
         **figures,
     )
     report(event)
-    if baseline and (weak_start := warn_of_weak_start(baseline, is_paid=is_paid and not plan.is_hosted)):
-        report(Notice(weak_start))
+    if baseline and (warning := warn_of_strong_baseline(baseline, is_paid=is_paid and not plan.is_hosted)):
+        report(Notice(warning))
     for risk in filter(None, map(lines.get, _RISKS)):
         report(Notice(f"warning: {risk}"))
     for warning in plan.check.warnings():
