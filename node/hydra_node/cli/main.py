@@ -18,7 +18,7 @@ _COMMANDS = {
     "campaign appeal": "campaign.appeal",
     "campaign create": "campaign.create",
     "campaign invite": "campaign.invite",
-    "campaign review": "review.review",
+    "campaign review": "campaign.review",
     "claim": "tokens.claim",
     "config set": "config.set_",
     "config show": "config.show",

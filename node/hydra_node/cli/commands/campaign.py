@@ -1,6 +1,7 @@
 """`hydra-node campaign`: create and manage data campaigns."""
 
 from dataclasses import asdict
+from pathlib import Path
 from typing import Annotated
 
 import segno
@@ -11,6 +12,8 @@ from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
+from hydra_node.roles.sponsor.campaigns.review.display import visible
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState
 
 
 def create(
@@ -83,6 +86,32 @@ def _show_invitation(output: Output, made: CampaignInvitation) -> None:
             segno.make_qr(made.link).terminal(compact=True)
         else:
             output.note("append it to a gateway's URL, or save it in a file for: data submit --invitation FILE")
+
+
+def review(
+    number: NumberArgument,
+    sheet: Annotated[Path | None, typer.Option(help="Write what each person gave and checked to this CSV.")] = None,
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Download and list what a campaign has received, also while it is open.
+
+    To see the items, and to drop, restore or correct them, use `hydra-node dashboard`.
+
+    Example: hydra-node campaign review 1 --sheet people.csv
+    """
+    opened = client.campaign(number).review()
+    if sheet:
+        opened.write_sheet(sheet)
+        output.event("sheet", f"wrote {sheet}; it says who is behind each pseudonym, so keep it private", path=sheet)
+        return
+    rows = []
+    for each in opened.submissions():
+        counts = [getattr(each, state) for state in ItemState]
+        rows.append([each.number, opened.label_of(each.contributor), *counts, each.unchecked, visible(each.reasons)])
+    output.table("submissions", ("submission", "from", *ItemState, "unchecked", "reasons"), rows, "no submissions")
+    output.note("to see the items, and to drop, restore or correct them, run: hydra-node dashboard")
 
 
 def appeal(number: NumberArgument, client: Client) -> None:

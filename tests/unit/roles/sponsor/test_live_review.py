@@ -3,15 +3,12 @@
 import io
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
-from typer.testing import CliRunner
 
-from hydra_node import Client
 from hydra_node.chain.bindings.events import Revealed, Revoked
-from hydra_node.cli.main import app
 from hydra_node.datasets import items
 from hydra_node.datasets.campaign_manifest import CheckResult, Correction, Manifest, RowCheck, load_entry
 from hydra_node.datasets.errors import InvalidDataError
@@ -158,18 +155,14 @@ async def test_a_lying_validator_gets_no_malformed_item_into_the_review(
     assert not ledger.read("SELECT 1 FROM submissions WHERE submission = ? AND is_stored", THIRD)
 
 
-def test_the_command_corrects_and_lists(texts: Delivery, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run(options: str) -> str:
-        return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).stdout
-
-    monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
-    campaign().review.return_value = Review(texts, ledger)
-    run("--submission 2 --item 3 --correct 'my request' --column text")
-    run("--submission 2 --item 2 --drop --reason cut_off")
-    shown = run("--doubted")
-    assert shown.index("anomaly 3") < shown.index("anomaly 2") and "cut off" in shown
-    assert "text: my request" in shown and "text before the correction: request number 6" in shown
-    dropped = run("--state dropped")
-    assert "cut off" in dropped and "my request" not in dropped
+def test_corrections_and_reasons_are_shown(texts: Delivery, ledger: ReviewStore) -> None:
+    review = Review(texts, ledger)
+    review.correct(2, 3, "my request", column="text")
+    review.drop(2, [2], reason="cut_off")
+    remarks = [remark for item in review.items() for remark in display.remarks(item)]
+    assert remarks.index("anomaly 3") < remarks.index("anomaly 2") and "cut off" in remarks
+    cells = {cell.name: cell.text for cell in display.item_cells(review.items(2)[3])}
+    assert (cells["text"], cells["text before the correction"]) == ("my request", "request number 6")
+    assert [(item.index, item.reason) for item in review.items(state="dropped")] == [(2, "cut off")]
     with pytest.raises(HydraError, match="no reason 'keep'"):
-        run("--submission 2 --drop --reason keep")
+        review.drop(2, reason="keep")

@@ -1,6 +1,7 @@
 """What the advisory checks and the sponsor leave out of a campaign's dataset."""
 
 import asyncio
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -177,22 +178,14 @@ def test_invisible_characters_are_spelled_out_except_joiners() -> None:
     assert display.visible("a\u202eb\x9b\U000e0041\u200c\n") == "a<U+202E>b<U+009B><U+E0041>\u200c\n"
 
 
-async def test_the_command_hides_flagged_texts_and_restores_them(
-    tmp_path: Path, ledger: ReviewStore, model: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def run(options: str) -> str:
-        return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).stdout
-
+async def test_flagged_texts_are_hidden_and_can_be_restored(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
     delivery = texts(tmp_path, ledger)
     await screen(delivery, ledger, model)
-    monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
-    campaign().review.return_value = Review(delivery, ledger)
-    shown = run("--submission 1")
-    assert "<U+001B>[2J" in shown and "hate speech" in shown and HATEFUL not in shown
-    assert HATEFUL in run("--submission 1 --state flagged")
-    with pytest.raises(HydraError, match="name items with --item"):
-        run("--submission 1 --state flagged --drop")
-    run("--submission 1 --item 2 --restore")
+    review = Review(delivery, ledger)
+    calm, hateful, *_ = review.items(1)
+    assert any("<U+001B>[2J" in cell.text for cell in display.item_cells(calm))
+    assert display.is_sensitive(hateful) and not display.is_sensitive(calm)
+    review.restore(1, [2])
     assert kept(delivery, ledger)[1] == (0, 1, 2)
 
 
@@ -200,16 +193,19 @@ def test_numbers_are_shown_as_they_were_sent() -> None:
     assert [cell.text for cell in display.cells({"count": 397317001.0})] == ["397317001"]
 
 
-def test_the_command_shows_the_columns_of_a_recording(
+def test_the_columns_of_a_recording_are_shown(tmp_path: Path, ledger: ReviewStore) -> None:
+    items = Review(deliver(ledger, write_recordings(tmp_path / "clips"), ".", "."), ledger).items(1)
+    assert display.Cell("dialect", "coast") in [cell for item in items for cell in display.item_cells(item)]
+
+
+def test_the_command_lists_the_submissions(
     tmp_path: Path, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def run(options: str) -> str:
-        return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).output
-
-    delivery = deliver(ledger, write_recordings(tmp_path / "clips"), ".", ".")
     monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
-    campaign().review.return_value = Review(delivery, ledger)
-    assert "dialect: coast" in run("--submission 1")
+    campaign().review.return_value = Review(texts(tmp_path, ledger), ledger)
+    shown = CliRunner().invoke(app, "campaign review 1 --json", catch_exceptions=False).stdout
+    rows = json.loads(shown)["items"]
+    assert [row["submission"] for row in rows] == [1, 2] and sum(row["unchecked"] for row in rows) == 1
 
 
 def test_the_sponsor_is_reminded_of_doubtful_data_until_it_decides(tmp_path: Path, ledger: ReviewStore) -> None:
