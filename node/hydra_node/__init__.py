@@ -71,12 +71,12 @@ if TYPE_CHECKING:
     from hydra_node.roles.contributor.status import SubmissionStatus as SubmissionStatus
     from hydra_node.roles.participant.account import Balance as Balance
     from hydra_node.roles.participant.account import Transaction as Transaction
-    from hydra_node.roles.participant.campaign_status import CampaignStatus as CampaignStatus
     from hydra_node.roles.participant.computers import Computer as Computer
     from hydra_node.roles.participant.computers import ComputerState as ComputerState
     from hydra_node.roles.participant.diagnosis import Finding as Finding
-    from hydra_node.roles.participant.job_status import JobStatus as JobStatus
     from hydra_node.roles.participant.listing import Summary as Summary
+    from hydra_node.roles.participant.status import CampaignStatus as CampaignStatus
+    from hydra_node.roles.participant.status import JobStatus as JobStatus
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest
     from hydra_node.roles.sponsor.campaigns.review.submissions import Review as Review
     from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem as ReviewedItem

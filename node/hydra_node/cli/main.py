@@ -1,10 +1,14 @@
-"""The commands of `hydra-node`. Each is imported only when it runs, so that none pays for another's libraries."""
+"""The entry point of `hydra-node`, which finds its commands in the package `hydra_node.cli.commands`.
+
+Every public function of a module there is a command: `start` in `host.py` is `hydra-node host start`. Importing all of
+these modules would take seconds, so their source is only parsed, and a module is imported when its command runs.
+"""
 
 import ast
 import importlib
 from collections import UserDict
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import typer
 
@@ -13,72 +17,8 @@ from hydra_node.cli.console.groups import Commands, Group
 from hydra_node.cli.console.help import first_sentence
 from hydra_node.system.allocator import without_garbage_collection
 
-_COMMANDS = {
-    "balance": "tokens.balance",
-    "campaign appeal": "campaign.appeal",
-    "campaign create": "campaign.create",
-    "campaign invite": "campaign.invite",
-    "campaign review": "campaign.review",
-    "claim": "tokens.claim",
-    "config set": "config.set_",
-    "config show": "config.show",
-    "config unset": "config.unset",
-    "dashboard": "dashboard.dashboard",
-    "data forget": "data.forget",
-    "data list": "data.list_",
-    "data remove": "data.remove",
-    "data status": "data.status",
-    "data submit": "data.submit",
-    "dataset create": "dataset.create",
-    "dataset pull": "dataset.pull",
-    "deploy": "network.deploy",
-    "device invite": "gateway.invite",
-    "device list": "gateway.list_",
-    "device revoke": "gateway.revoke",
-    "devnet down": "devnet.down",
-    "devnet fund": "devnet.fund",
-    "devnet up": "devnet.up",
-    "doctor": "network.doctor",
-    "gateway": "gateway.gateway",
-    "host allow": "host.allow",
-    "host backup": "host.backup",
-    "host grant": "host.grant",
-    "host invite": "host.invite",
-    "host remove": "host.remove",
-    "host start": "host.start",
-    "host status": "host.status",
-    "host stop": "host.stop",
-    "people confirm": "people.confirm",
-    "people link": "people.link",
-    "people list": "people.list_",
-    "people remove": "people.remove",
-    "invite": "network.invite",
-    "job cancel": "job.cancel",
-    "job create": "job_create.create",
-    "job evaluate": "job.evaluate",
-    "job export": "job.export",
-    "job list": "listing.list_jobs",
-    "job show": "job.show",
-    "job verify": "job.verify",
-    "job wait": "job.wait",
-    "join": "network.join",
-    "leave": "network.leave",
-    "stake": "tokens.stake",
-    "stake-and-train": "train.stake_and_train",
-    "transfer": "tokens.transfer",
-    "tx cancel": "tx.cancel",
-    "tx list": "tx.list_",
-    "unstake": "tokens.unstake",
-    "volunteer pause": "volunteer.pause",
-    "volunteer resume": "volunteer.resume",
-    "volunteer start": "volunteer.start",
-    "volunteer status": "volunteer.status",
-    "volunteer stop": "volunteer.stop",
-    "wallet import": "wallet.import_",
-    "wallet list": "wallet.list_",
-    "wallet new": "wallet.new",
-}
-"""The module and function in `hydra_node.cli.commands` behind each command."""
+_MODULES = {"": ("dashboard", "gateway", "network", "tokens", "train"), "job": ("job_create", "job_list", "job")}
+"""The modules that hold the commands outside any group, and those of `job`. Any other group has one of its own name."""
 _GROUPS = {
     "campaign": "Create and review data campaigns; `job` follows them.",
     "config": "View and change default settings.",
@@ -101,52 +41,62 @@ _SECTIONS = {
 }
 
 
+class _Command(NamedTuple):
+    """The module and the function that implement a command, and the first sentence of its help."""
+
+    module: str
+    function: str
+    summary: str
+
+
+def _find_commands(group: str) -> dict[str, _Command]:
+    """Return the commands of a group by name, without importing them. The group "" is the program itself."""
+    commands = {}
+    for module in _MODULES.get(group, [group]):
+        source = (Path(__file__).with_name("commands") / f"{module}.py").read_bytes()
+        for node in ast.parse(source).body:
+            if isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
+                name = node.name.removesuffix("_").replace("_", "-")
+                commands[name] = _Command(module, node.name, first_sentence(ast.get_docstring(node) or ""))
+    return commands
+
+
 class _LazyCommands(UserDict[str, Any]):
-    """Maps a name such as "list" to its full name, "job list", and imports that command when it is looked up."""
+    """Maps a name to a `_Command` or to a group's help, and builds the Typer command or group when it is looked up."""
 
     def __getitem__(self, name: str) -> Any:
-        full_name = self.data[name]
-        if full_name in _GROUPS:
-            return _LazyGroup(f"{name} ", name=name, help=_GROUPS[name], no_args_is_help=True)
-        module_name, function = _COMMANDS[full_name].split(".")
+        found = self.data[name]
+        if not isinstance(found, _Command):
+            return _LazyGroup(name, name=name, help=found, no_args_is_help=True)
         with without_garbage_collection():  # which would only slow the import down
-            module = importlib.import_module(f"hydra_node.cli.commands.{module_name}")
+            module = importlib.import_module(f"hydra_node.cli.commands.{found.module}")
         single = Commands(add_completion=False, rich_markup_mode=None)
-        single.command(name)(getattr(module, function))
+        single.command(name)(getattr(module, found.function))
         return typer.main.get_command(single)
 
 
-def _summary(full_name: str) -> str:
-    """Return the first sentence of a command's help. It is read from the source, because importing takes seconds."""
-    if full_name in _GROUPS:
-        return _GROUPS[full_name]
-    module, function = _COMMANDS[full_name].split(".")
-    source = (Path(__file__).with_name("commands") / f"{module}.py").read_bytes()
-    functions = {each.name: each for each in ast.parse(source).body if isinstance(each, ast.FunctionDef)}
-    return first_sentence(ast.get_docstring(functions[function]) or "")
-
-
 class _LazyGroup(Group):
-    """The commands whose full names begin with `prefix`."""
+    """A group of commands such as "job", or the whole program if `group` is empty."""
 
-    def __init__(self, prefix: str = "", **settings: Any) -> None:
+    def __init__(self, group: str = "", **settings: Any) -> None:
         super().__init__(**settings)
-        names = [each.removeprefix(prefix).split()[0] for each in _COMMANDS if each.startswith(prefix)]
-        self.commands = _LazyCommands({name: prefix + name for name in names})
+        commands = _find_commands(group)
+        subgroups = {} if group else _GROUPS
+        self.commands = _LazyCommands(commands | subgroups)
         self.rich_markup_mode = None
-        self._prefix = prefix
+        self._summaries = {name: command.summary for name, command in commands.items()} | subgroups
+        self._sections = {"Commands": tuple(commands)} if group else _SECTIONS
 
     def list_commands(self, ctx: Any) -> list[str]:
         return list(self.commands)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Describe the commands. The program's own help sorts the main ones by role, and only names the others."""
-        sections = {"Commands": tuple(self.commands)} if self._prefix else _SECTIONS
         width = max(len(name) for name in self.commands)
-        for heading, names in sections.items():
+        for heading, names in self._sections.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), _summary(self._prefix + name)) for name in names])
-        others = set(self.commands).difference(*sections.values())
+                formatter.write_dl([(name.ljust(width), self._summaries[name]) for name in names])
+        others = set(self.commands).difference(*self._sections.values())
         if others:
             with formatter.section("More commands"):
                 formatter.write_text(", ".join(sorted(others)))

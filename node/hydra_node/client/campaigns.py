@@ -11,7 +11,7 @@ from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.protocol.campaigns.queue import expire_overdue
 from hydra_node.roles.contributor import workflow
-from hydra_node.roles.participant.campaign_status import CampaignStatus, campaign_status
+from hydra_node.roles.participant.status import CampaignStatus, campaign_status
 from hydra_node.roles.sponsor.campaigns import follow, inviting
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.system.options import require_type

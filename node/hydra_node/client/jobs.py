@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from hydra_node.client.escrow import Escrowed
 from hydra_node.evaluation.curve import Metrics, ValidationCurve
 from hydra_node.events import Listener, ModelExported
-from hydra_node.roles.participant.job_status import JobStatus, job_status
+from hydra_node.roles.participant.status import JobStatus, job_status
 from hydra_node.roles.sponsor.jobs import evaluating
 from hydra_node.system import extras
 from hydra_node.system.spelling import api_class

@@ -19,9 +19,8 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.coverage import Coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.roles.participant.campaign_status import CampaignStatus
-from hydra_node.roles.participant.job_status import JobStatus
 from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
+from hydra_node.roles.participant.status import CampaignStatus, JobStatus
 from hydra_node.session.session import Session
 
 

@@ -10,6 +10,8 @@ from hydra_node.chain.contracts.actions import max_submission_fee, submission_fe
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.datasets.columns import abbreviate
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
@@ -25,7 +27,6 @@ from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait,
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import Admission, find_admission, redemption_message
-from hydra_node.roles.contributor.prompts import check_answers, warn_of_second_answers
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.escrow import recovery_for
@@ -53,13 +54,10 @@ def submit(
             submitter = Submitter(host, client, node.secrets(), campaign, report)
             policy = await submitter.policy()
             prompts = await asyncio.to_thread(download_prompts, host.ipfs, policy) if policy.prompts else None
-            found = await asyncio.to_thread(_read_items, table, policy, prompts)
+            found = await asyncio.to_thread(read_items, table, policy.view, prompts)
             prepared = await asyncio.to_thread(prepare_items, policy, found, table.name)
             await asyncio.to_thread(warn_of_languages, session.note, table.name, policy.view, found, policy.languages)
-            is_committed = await submitter.is_committed(prepared)
-            if prompts and not is_committed:
-                await warn_of_second_answers(session, host, campaign, prompts, found)
-            return policy, prepared, is_committed
+            return policy, prepared, await submitter.is_committed(prepared)
 
     async def contribute(report: Listener) -> int:
         async with node.shared(client, campaign) as host:
@@ -91,8 +89,17 @@ def submit(
         raise
 
 
-def _read_items(table: Table, policy: CampaignPolicy, prompts: Prompts | None) -> list[Item]:
-    return check_answers(table, prompts) if prompts else [item for _, item in complete_items(table, policy.view)]
+def read_items(table: Table, view: RowView, prompts: Prompts | None) -> list[Item]:
+    """Return the items of a table. Raises InvalidDataError for a row whose prompt the sponsor has not posted."""
+    located = complete_items(table, view)
+    unknown = [where for where, item in located if prompts and prompts.find(item) is None]
+    if prompts and unknown:
+        raise InvalidDataError(
+            f"no prompt of the campaign matches {pluralize(len(unknown), 'row')}, such as {unknown[0]}",
+            expected=f"{abbreviate(prompts.names)} exactly as the sponsor posted it",
+            remedy="copy the prompts from the sponsor's file, or answer them on the campaign's page",
+        )
+    return [item for _, item in located]
 
 
 def _admit(client: ChainClient, campaign: int, policy: CampaignPolicy, link_key: Wallet | None) -> Admission:

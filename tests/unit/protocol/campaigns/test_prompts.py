@@ -15,7 +15,7 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.reading import infer_columns
 from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.roles.contributor.prompts import check_answers
+from hydra_node.roles.contributor.workflow import read_items
 from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
 from tests.support.csv_files import write_rows
 from tests.support.recordings import tone
@@ -39,7 +39,7 @@ def post(examples: list[Cells], posted: list[Cells] | Path) -> Prompts:
 
 def submit(path: Path, prompts: Prompts) -> list[Cells]:
     with open_table(path, ReadOptions(), print, publishes=True) as table:
-        return list(map(prompts.view.cells, check_answers(table, prompts)))
+        return list(map(prompts.view.cells, read_items(table, prompts.view, prompts)))
 
 
 def answer(prompts: Prompts, rows: list[Cells]) -> list[Cells]:

@@ -7,7 +7,7 @@ from hydra_node.client.client import Client
 from hydra_node.roles.participant.listing import summaries
 
 
-def list_jobs(client: Client, output: Output) -> None:
+def list_(client: Client, output: Output) -> None:
     """List the training jobs and the campaigns on this chain.
 
     Example: hydra-node job list
