@@ -32,7 +32,7 @@ from benchmarks.support.virtual_committee import CHEAT, Cheating, Simulation
 from examples.demo.cluster import SPONSOR, Cluster, Node
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec, parse
-from hydra_node.protocol.jobs import deterrence, estimate, pace, pricing
+from hydra_node.protocol.jobs import certification_timing, deterrence, estimate, pricing
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
 from hydra_node.system.supervisor import Event
 from hydra_validator.audit.timing import AuditTiming
@@ -65,7 +65,7 @@ CASES = {
 }
 
 
-def default_terms(case: Case) -> tuple[AuditTiming, pricing.Price]:
+def default_terms(case: Case) -> tuple[AuditTiming, pricing.JobPrice]:
     """Plan a job like `job create --min-trainers N` under the profile `public`. It assumes equal machines."""
     trainers = len(case.speeds)
     spec = TrainingSpec.make(
@@ -80,10 +80,12 @@ def default_terms(case: Case) -> tuple[AuditTiming, pricing.Price]:
         min_trainers=trainers,
         audit_rate=DEFAULT_AUDIT_RATE,
     )
-    market = pricing.Market(MAINNET, case.validators, HYDRA, 40 * HYDRA, 100 * HYDRA, highest_stake=10**5 * HYDRA)
+    market = pricing.MarketLimits(MAINNET, case.validators, HYDRA, 40 * HYDRA, 100 * HYDRA, highest_stake=10**5 * HYDRA)
     price = pricing.price(spec, SAMPLES_PER_S, market, REWARD)
     window = max(3600, estimate.TIME_MARGIN * estimate.audit_window(spec, SAMPLES_PER_S))
-    return AuditTiming(spec, price.terms, pace.clock_of(MAINNET), 2 * 86_400, window, SAMPLES_PER_S), price
+    return AuditTiming(
+        spec, price.terms, certification_timing.committee_timing(MAINNET), 2 * 86_400, window, SAMPLES_PER_S
+    ), price
 
 
 def honest_jobs(name: str, case: Case, runs: int) -> list[Row]:
@@ -149,7 +151,7 @@ async def in_processes(folder: Path, runs: int) -> list[Row]:
 
     spec = parse(json.dumps(plan["spec"]).encode())
     limits = plan["duration_seconds"], plan["window_seconds"]
-    timing = AuditTiming(spec, terms, pace.DEVNET_CLOCK, *limits, plan["samples_per_s"])
+    timing = AuditTiming(spec, terms, certification_timing.DEVNET_TIMING, *limits, plan["samples_per_s"])
     jobs = [Simulation(timing, [1.0, 1.0], len(validators), seed).run() for seed in range(runs)]
     samples = spec.steps * spec.global_batch
     figures = {

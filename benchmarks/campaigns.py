@@ -41,7 +41,7 @@ from harness.campaign_trial import LOT, REFERENCE, Trial, load_models
 from harness.lots import Corpus, Lot, with_label
 from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models import catalog
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.rule import ORDINARY, POOR_SUBMISSION
@@ -56,7 +56,9 @@ class MeasuredTrial(Trial):
 
     def embed(self, items: Lot) -> tuple[Any, Any]:
         """Return the features and the labels on which classifiers are trained."""
-        rows = fit_encoder(self.corpus.view, Models(self.models.encoder), self.reference, self.seed).encode(items)
+        rows = fit_encoder(self.corpus.view, ScoringModels(self.models.encoder), self.reference, self.seed).encode(
+            items
+        )
         return rows.features / 64, rows.labels
 
     def pay(self, named: dict[str, Lot], typical: Lot, reference: Lot | None = None) -> Iterator[Figure]:

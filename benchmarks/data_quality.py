@@ -25,7 +25,7 @@ from sklearn.preprocessing import StandardScaler
 from benchmarks.support import result
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
 MODE = result.Mode.LOCAL

@@ -35,7 +35,7 @@ from harness.lots import Corpus, Lot
 from harness.skewed_campaign import SkewedCampaign
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import Encoder, fit_encoder
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
@@ -51,7 +51,7 @@ class Sponsor:
     """Buys data for one campaign, and trains on it."""
 
     campaign: SkewedCampaign
-    models: Models
+    models: ScoringModels
     encoder: Encoder
     seed: int
 
@@ -78,11 +78,11 @@ class Sponsor:
         return self.encoder.encode(items).features / _FEATURE_SCALE
 
 
-def measure(corpus: Corpus, models: Models, seed: int) -> Iterator[tuple[str, str, float]]:
+def measure(corpus: Corpus, models: ScoringModels, seed: int) -> Iterator[tuple[str, str, float]]:
     """Yield each metric with each contender and its value. Raises HydraError if the corpus is too small."""
     random = np.random.default_rng(seed)
     campaign = SkewedCampaign.draw(corpus, random)
-    encoder = fit_encoder(corpus.view, Models(models.encoder), campaign.reference, seed)
+    encoder = fit_encoder(corpus.view, ScoringModels(models.encoder), campaign.reference, seed)
     sponsor = Sponsor(campaign, models, encoder, seed)
     first_model = sponsor.train([])
     lazy = list(campaign.lazy_cheats(random).values())
@@ -104,7 +104,7 @@ def measure(corpus: Corpus, models: Models, seed: int) -> Iterator[tuple[str, st
             yield metric, contender, accuracy[contender]
 
 
-def run(corpus: Corpus, models: Models, seeds: range) -> list[result.Row]:
+def run(corpus: Corpus, models: ScoringModels, seeds: range) -> list[result.Row]:
     """Measure one corpus, and print its lines of the table."""
     found = defaultdict(list)
     for seed in seeds:

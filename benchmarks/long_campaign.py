@@ -55,9 +55,9 @@ from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.devnet.chains import free_port
 from hydra_node.events import Listener, Topic
-from hydra_node.protocol.campaigns.checks import fetch_checks
+from hydra_node.protocol.campaigns.arrival_checks import fetch_checks
+from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.documents import download_scores
-from hydra_node.protocol.campaigns.queue import intake_of
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.registration import committee_peers

@@ -31,7 +31,7 @@ MAX_COSTS = {"accuracy_cost": 0.01, "worst_group_cost": 0.02}
 LIES = {"one_lie": 1, "ten_lies": 10, "thirty_lies": 30}
 
 TOKEN = 10**18
-MARKET = pricing.Market(
+MARKET = pricing.MarketLimits(
     chain_id=1, validators=5, unit=TOKEN, least_fee=40 * TOKEN, usual_stake=100 * TOKEN, highest_stake=10**5 * TOKEN
 )
 
@@ -55,7 +55,7 @@ def chance_of_being_caught(job: Job, samples: int, lies: int) -> float:
         lies: The number of false steps.
     """
     terms = pricing.price(job.spec, SAMPLES_PER_SECOND, MARKET, reward=1000 * TOKEN).terms
-    step_is_spared = 1 - deterrence.covered_steps(job.spec, 1 / MARKET.validators) / job.spec.steps
+    step_is_spared = 1 - deterrence.expected_replayed_steps(job.spec, 1 / MARKET.validators) / job.spec.steps
     contribution_is_spared = 1 - deterrence.replay_probability(terms, samples)
     return 1 - (step_is_spared * contribution_is_spared) ** (MARKET.validators * lies)
 

@@ -45,7 +45,7 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.audio import FULL_SCALE, SAMPLE_RATE, Clip
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.models.huggingface.base_model import locate
-from hydra_node.protocol.campaigns.quality import ClipDoubt, ClipFault, ClipMeasures, doubt_clips
+from hydra_node.protocol.campaigns.clip_quality import ClipAssessment, ClipFault, ClipMeasures, assess_clips
 from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.scoring.sound.measures import ClipMeter
 
@@ -166,7 +166,7 @@ def measure(meter: ClipMeter, sample: Sequence[SpokenClip]) -> list[ClipMeasures
     return [measures[index] for index in range(len(sample))]
 
 
-def most_doubted(doubts: Sequence[ClipDoubt], random: np.random.Generator) -> NDArray[np.bool_]:
+def most_doubted(doubts: Sequence[ClipAssessment], random: np.random.Generator) -> NDArray[np.bool_]:
     """Return which clips are in the most doubted fifth. Ties are broken at random."""
     order = np.lexsort((random.random(len(doubts)), -np.array([doubt.score for doubt in doubts])))
     return np.isin(np.arange(len(doubts)), order[: round(DOUBTED * len(doubts))])
@@ -190,7 +190,7 @@ def run(meter: ClipMeter, sample: Sequence[SpokenClip], random: np.random.Genera
     started = time.process_time()
     unspoiled = measure(meter, sample)
     cost = (time.process_time() - started) / sum(each.seconds for each in unspoiled)
-    doubts = doubt_clips(unspoiled, speakers)
+    doubts = assess_clips(unspoiled, speakers)
     told = [doubt.fault is not ClipFault.NONE for doubt in doubts]
     yield result.row("unspoiled", "hydra", "cpu_seconds_per_audio_second", "s", [cost])
     yield result.row("unspoiled", "hydra", "given_a_reason", "", [sum(told) / len(told)])
@@ -201,7 +201,7 @@ def run(meter: ClipMeter, sample: Sequence[SpokenClip], random: np.random.Genera
         chosen = random.choice(len(sample), round(SPOILED * len(sample)), replace=False).tolist()
         spoiled = [spoil(case, sample[index], texts, random) for index in chosen]
         changed = dict(zip(chosen, measure(meter, spoiled), strict=True))
-        doubts = doubt_clips([changed.get(index, each) for index, each in enumerate(unspoiled)], speakers)
+        doubts = assess_clips([changed.get(index, each) for index, each in enumerate(unspoiled)], speakers)
         explained = [doubts[index].fault is ClipFault(case) for index in chosen]
         yield result.row(case, "hydra", "recall", "", [float(most_doubted(doubts, random)[chosen].mean())])
         yield result.row(case, "hydra", "right_reason", "", [sum(explained) / len(explained)])

@@ -43,7 +43,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.transcripts import word_error
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
 from hydra_node.system import allocator
 
@@ -135,7 +135,7 @@ class SpeechCampaign:
             cheats["wrong transcripts"] = voices.mistranscribed(spare, random)
         return cls(reference, honest, cheats, held_out)
 
-    def buy(self, models: Models, seed: int) -> tuple[list[Utterance], dict[str, list[float]]]:
+    def buy(self, models: ScoringModels, seed: int) -> tuple[list[Utterance], dict[str, list[float]]]:
         """Return the accepted utterances, and the pay of each new voice and each cheat in prices per item."""
         lots = [*self.honest.values(), *self.cheats.values()]
         scores = voices.score(self.reference, lots, models, seed)
@@ -175,7 +175,7 @@ def word_errors(source: str | Path, speakers: Lots, **settings: Any) -> list[flo
     return errors
 
 
-def measure(case: str, campaign: SpeechCampaign, models: Models, seed: int) -> Iterator[result.Row]:
+def measure(case: str, campaign: SpeechCampaign, models: ScoringModels, seed: int) -> Iterator[result.Row]:
     """Yield the rows of one case as they become known."""
 
     def rows_of(contender: str, source: str | Path, **settings: Any) -> Iterator[result.Row]:

@@ -8,7 +8,7 @@ import numpy as np
 
 from harness import lots
 from harness.lots import Corpus, Lot
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 
@@ -27,7 +27,7 @@ def memoize(compute: Callable[[list[Any]], Any], key: Callable[[Any], object]) -
     return cached
 
 
-def load_models(corpus: Corpus) -> Models:
+def load_models(corpus: Corpus) -> ScoringModels:
     located = locate_models(corpus.view, "", "", lambda text: print(text, file=sys.stderr))
     models = load_located(located, corpus.view)
     if models.encoder is None:
@@ -43,7 +43,7 @@ def load_models(corpus: Corpus) -> Models:
 class Trial:
     """One split of a corpus."""
 
-    def __init__(self, corpus: Corpus, others: Sequence[Corpus], models: Models, seed: int) -> None:
+    def __init__(self, corpus: Corpus, others: Sequence[Corpus], models: ScoringModels, seed: int) -> None:
         self.corpus, self.models, self.seed = corpus, models, seed
         self.random = np.random.default_rng(seed)
         self.order = self.random.permutation(len(corpus.items))

@@ -25,7 +25,7 @@ from hydra_node.models.hyperparameters import MAX_DEFAULT_BATCH
 from hydra_node.models.options import InvalidRequestError, Note
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.estimate import PARAMETERS_PER_SECOND
-from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.system.supervisor import Event
 
 T = TypeVar("T")

@@ -17,16 +17,16 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
-from hydra_node.protocol.campaigns.reading import infer_columns, located_items
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns, table_to_items
 
 Lot = list[Item]
 MAX_SIDE = 64
 
 
 def to_items(table: Table, columns: Sequence[Column]) -> Lot:
-    """Convert a table to a campaign's items, as `located_items` does."""
-    return [item for _, item in located_items(table, columns)]
+    """Convert a table to a campaign's items, as `table_to_items` does."""
+    return [item for _, item in table_to_items(table, columns)]
 
 
 def with_label(view: RowView, item: Item, label: int) -> Item:

@@ -35,7 +35,7 @@ from hydra_node.gateway.people.access import AccessApi, HostedPeople
 from hydra_node.gateway.people.book import PersonBook
 from hydra_node.gateway.server import Gateway
 from hydra_node.gateway.service import PROBATION
-from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.protocol.jobs.job_files import StoredJob
 
 GATEWAY = Wallet.from_key(b"\1" * 32)
 JOB_ID = 1

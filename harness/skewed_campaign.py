@@ -15,7 +15,7 @@ import numpy as np
 from harness import lots
 from harness.lots import Corpus, Lot
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.coverage import distinct
+from hydra_node.protocol.campaigns.coverage import distinct_items
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ class SkewedCampaign:
     @classmethod
     def draw(cls, corpus: Corpus, random: np.random.Generator) -> Self:
         """Split a labeled corpus. Raises HydraError if it is too small."""
-        groups = _find_groups(corpus, _shuffled(distinct(corpus.view, corpus.items), random))
+        groups = _find_groups(corpus, _shuffled(distinct_items(corpus.view, corpus.items), random))
         rare = [group for group in groups if group.attribute] or _shuffled(list(groups), random)[: len(groups) // 2]
         tests = {group: members[: min(MAX_TESTED, len(members) // 3)] for group, members in groups.items()}
         rest = {group: members[len(tests[group]) :] for group, members in groups.items()}

@@ -15,8 +15,8 @@ from scipy import signal
 from hydra_node.datasets import audio, items
 from hydra_node.datasets.audio import SAMPLE_RATE, Clip
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 
@@ -42,7 +42,7 @@ def to_items(lot: Sequence[Utterance]) -> tuple[items.Item, ...]:
 
 
 def score(
-    reference: Sequence[Utterance], lots: Sequence[Sequence[Utterance]], models: Models, seed: int = 1
+    reference: Sequence[Utterance], lots: Sequence[Sequence[Utterance]], models: ScoringModels, seed: int = 1
 ) -> tuple[SubmissionScore, ...]:
     """Score lots that strangers submit in this order."""
     entries = [RevealedSubmission(number, str(number), to_items(lot)) for number, lot in enumerate(lots)]

@@ -43,9 +43,9 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PostedPrompts
 from hydra_node.protocol.campaigns.prompts import download_prompts
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.jobs import segments
-from hydra_node.protocol.jobs.job import pin_inputs
+from hydra_node.protocol.jobs.job_files import pin_inputs
 from hydra_validator.committee.files import read_file
 from hydra_validator.scoring import report
 

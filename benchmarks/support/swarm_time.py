@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from benchmarks.support.virtual_committee import Simulation
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs import estimate, pace, pricing
+from hydra_node.protocol.jobs import certification_timing, estimate, pricing
 from hydra_node.roles.sponsor.jobs.crowd import Crowd
 from hydra_node.roles.sponsor.jobs.price import DEVNET_REWARD
 from hydra_validator.audit.timing import AuditTiming
@@ -46,7 +46,11 @@ def simulate(
     rest = computing + exchange + applying / cpu_limit - applying
     speeds = [replaying / rest / trainers] * trainers
 
-    market = pricing.Market(chain_id, 1, HYDRA, least_fee=HYDRA, usual_stake=100 * HYDRA, highest_stake=1000 * HYDRA)
+    market = pricing.MarketLimits(
+        chain_id, 1, HYDRA, least_fee=HYDRA, usual_stake=100 * HYDRA, highest_stake=1000 * HYDRA
+    )
     terms = pricing.price(spec, crowd.samples_per_s, market, int(DEVNET_REWARD) * HYDRA).terms
-    timing = AuditTiming(spec, terms, pace.clock_of(chain_id), 86_400, 3600, spec.global_batch / replaying)
+    timing = AuditTiming(
+        spec, terms, certification_timing.committee_timing(chain_id), 86_400, 3600, spec.global_batch / replaying
+    )
     return Simulation(timing, speeds, market.validators, spec.seed).run()

@@ -3,7 +3,7 @@
 Nothing is computed: a sample takes a fixed time, on one core for each machine. Steps reach validators at once, and a
 transaction takes half of the clock's `accuse_seconds` to be mined and seen.
 
-The clock in a simulation's `timing` chooses the rule. Pass `pace.HOSTED_CLOCK` and one validator for a hosted network.
+The clock in a simulation's `timing` chooses the rule. Pass `pace.HOSTED_TIMING` and one validator for a hosted network.
 """
 
 import math
@@ -14,8 +14,8 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from hydra_node.chain.bindings.structs import Certificate, Launch
-from hydra_node.protocol.jobs import estimate, pace
-from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_node.protocol.jobs import certification_timing, estimate
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead, Restart
 from hydra_validator.audit.backlog import Backlog, Replay, Sampling, StepWork
 from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
 from hydra_validator.audit.timing import AuditTiming
@@ -48,7 +48,9 @@ class Member:
     replayed: Counter[Replay] = field(default_factory=Counter)
 
     @classmethod
-    def start(cls, timing: AuditTiming, head: Head, tickets: int, secret: bytes, *, is_lazy: bool = False) -> "Member":
+    def start(
+        cls, timing: AuditTiming, head: CertifiedHead, tickets: int, secret: bytes, *, is_lazy: bool = False
+    ) -> "Member":
         backlog = Backlog(Sampling(timing.spec, timing.terms, tickets / TICKETS, secret), timing)
         certifier = Certifier(timing, backlog, 0.0)
         certifier.on_head(head, 0.0)
@@ -75,7 +77,7 @@ class Simulation:
     validators: int
     seed: int
     cheating: Cheating = Cheating.NONE
-    head: Head = field(default_factory=lambda: Head((Restart(0, Launch([], [], 0)),), link=b"start"))
+    head: CertifiedHead = field(default_factory=lambda: CertifiedHead((Restart(0, Launch([], [], 0)),), link=b"start"))
     members: list[Member] = field(default_factory=list)
     steps: list[StepWork] = field(default_factory=list)
     now: float = 0.0
@@ -166,7 +168,7 @@ class Simulation:
             return False
         if self.cheating is Cheating.RACES:
             self._step_ends_at = now
-        elif not pace.is_lead_too_long(self.committed_at, self.head.step):
+        elif not certification_timing.is_lead_too_long(self.committed_at, self.head.step):
             self._step_ends_at = now + self._step_seconds
         return self._step_ends_at is not None
 
@@ -210,7 +212,7 @@ class Simulation:
         elif self._in_flight is not None and self._in_flight[0] <= self.now:
             position = self._in_flight[1]
             certification = Certification(1, self.head.step, Certificate(*position, ""), 0)
-            self.head = Head(self.head.restarts, (*self.head.certifications, certification), position.record)
+            self.head = CertifiedHead(self.head.restarts, (*self.head.certifications, certification), position.record)
             self.certified_at = self.now
             self._in_flight = None
 

@@ -8,14 +8,14 @@ from sklearn.datasets import load_digits
 
 from benchmarks import fair_model
 from harness.lots import Corpus
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 
 
 @pytest.mark.slow
 def test_the_weakest_digit_gains(tmp_path: Path) -> None:
     digits, path = load_digits(), tmp_path / "digits.npz"
     np.savez(path, X=digits.images.astype(np.uint8), y=digits.target)
-    rows = fair_model.run(Corpus.read(path), Models(), range(1, 4))
+    rows = fair_model.run(Corpus.read(path), ScoringModels(), range(1, 4))
     mixed, lazy = (
         {row["contender"]: row["mean"] for row in rows if row["metric"] == each} for each in fair_model.METRICS
     )

@@ -8,14 +8,18 @@ import pytest
 
 from benchmarks.audit_cost import Case, default_terms
 from benchmarks.support.virtual_committee import Cheating, Simulation
-from hydra_node.protocol.jobs import pace
+from hydra_node.protocol.jobs import certification_timing
 from hydra_validator.audit.timing import AuditTiming
 
 CROWD = [1.0] * 16
 STEPS = 200
 
 
-def timing_of(speeds: Sequence[float], clock: pace.Clock = pace.HOSTED_CLOCK, steps: int = STEPS) -> AuditTiming:
+def timing_of(
+    speeds: Sequence[float],
+    clock: certification_timing.CommitteeTiming = certification_timing.HOSTED_TIMING,
+    steps: int = STEPS,
+) -> AuditTiming:
     timing, _ = default_terms(Case(list(speeds), 1, steps=steps))
     return replace(timing, clock=clock)
 
@@ -29,8 +33,10 @@ def test_sixteen_trainers_do_not_wait_for_one_validator() -> None:
     assert job.now - job.trained_at < 2.1 * replay_seconds
 
 
-@pytest.mark.parametrize("clock", [pace.PUBLIC_CLOCK, pace.DEVNET_CLOCK], ids=["public", "devnet"])
-def test_on_other_chains_they_still_wait(clock: pace.Clock) -> None:
+@pytest.mark.parametrize(
+    "clock", [certification_timing.PUBLIC_TIMING, certification_timing.DEVNET_TIMING], ids=["public", "devnet"]
+)
+def test_on_other_chains_they_still_wait(clock: certification_timing.CommitteeTiming) -> None:
     job = Simulation(timing_of(CROWD, clock), CROWD, 1, seed=0).run()
     assert job.waited > 0.05 * job.trained_at
 
@@ -38,7 +44,7 @@ def test_on_other_chains_they_still_wait(clock: pace.Clock) -> None:
 def test_two_slow_trainers_are_audited_more_than_on_a_public_chain() -> None:
     speeds = [0.4, 0.4]
     hosted = Simulation(timing_of(speeds), speeds, 1, seed=0).run()
-    public = Simulation(timing_of(speeds, pace.PUBLIC_CLOCK), speeds, 1, seed=0).run()
+    public = Simulation(timing_of(speeds, certification_timing.PUBLIC_TIMING), speeds, 1, seed=0).run()
     assert len(hosted.replayed_steps) == STEPS and hosted.replayed_samples > public.replayed_samples
 
 

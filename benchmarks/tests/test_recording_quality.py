@@ -9,7 +9,7 @@ import pytest
 from benchmarks import recording_quality
 from benchmarks.recording_quality import Spoiling, doubt_ratios, most_doubted, read_sample
 from harness import voices
-from hydra_node.protocol.campaigns.quality import ClipDoubt, ClipFault
+from hydra_node.protocol.campaigns.clip_quality import ClipAssessment, ClipFault
 from hydra_validator.scoring.sound.measures import ClipMeter
 
 
@@ -46,7 +46,7 @@ def test_each_fault_has_its_recall(tmp_path: Path) -> None:
 
 
 def test_equal_scores_favor_no_clip() -> None:
-    is_doubted = most_doubted([ClipDoubt(0, ClipFault.NONE)] * 1000, np.random.default_rng(0))
+    is_doubted = most_doubted([ClipAssessment(0, ClipFault.NONE)] * 1000, np.random.default_rng(0))
     assert is_doubted.sum() == 200
     assert 80 < is_doubted[:500].sum() < 120
 

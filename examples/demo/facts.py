@@ -18,10 +18,10 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.protocol.jobs.registration import enrollment_of
-from hydra_node.protocol.jobs.segments import Verifier, fetch_segment
+from hydra_node.protocol.jobs.segments import SignatureVerifier, fetch_segment
 
 
 class MissingDataError(HydraError):
@@ -137,9 +137,9 @@ def training_facts(sources: Sources) -> dict[str, Any]:
         "model": document.model,
         "steps": len(steps),
         "false_steps": document.false_steps,
-        "launches_began_at": [restart.step for restart in head_of(sources.history, job).restarts],
+        "launches_began_at": [restart.step for restart in certified_head_of(sources.history, job).restarts],
         # Each of them has signed the digest of the state from which it started.
-        "signers_of_last_state": len(validly_signed(steps[max(steps)], Verifier().verify)),
+        "signers_of_last_state": len(validly_signed(steps[max(steps)], SignatureVerifier().verify)),
     }
 
 
@@ -151,7 +151,7 @@ def claim_facts(sources: Sources) -> dict[str, Any]:
 
 def step_records(sources: Sources, job: int) -> dict[int, StepRecord]:
     """Return the record of each certified step. Raises StorageError or InvalidEvidenceError."""
-    segments = (fetch_segment(sources.ipfs, each) for each in head_of(sources.history, job).certifications)
+    segments = (fetch_segment(sources.ipfs, each) for each in certified_head_of(sources.history, job).certifications)
     return {step.record.step: step.record for segment in segments for step in segment}
 
 
@@ -161,7 +161,7 @@ def trainer_facts(sources: Sources) -> dict[str, Any]:
     steps = step_records(sources, job)
     document = settlements.read(sources.ipfs, sources.settlement(job))
     peers = {wallet: peer for peer, wallet in enrollment_of(sources.client, job).wallets.items()}
-    expelled = head_of(sources.history, job).expelled
+    expelled = certified_head_of(sources.history, job).expelled
     facts = {}
     for name, address in sources.playing(Part.TRAINER):
         statement = document.statement(address)

@@ -10,8 +10,8 @@ from tempfile import TemporaryDirectory
 from hydra_node.chain.bindings.events import Accepted, JobEnded, JobOpened, JobUpdated, Slashed
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import pace
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
+from hydra_node.protocol.jobs import certification_timing
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
 from hydra_node.runner import stretches, verification
@@ -107,7 +107,7 @@ def _certified_pay(job: AuditedJob, segments: int) -> Counter[str]:
 
 def _assert_restarts_dropped_little(job: AuditedJob, attackers: Collection[str]) -> None:
     kept_until = [*(restart.step for restart in job.head.restarts[1:]), job.head.step]  # for each launch
-    lead = LEAD_SEGMENTS * pace.segment_steps(job.job.spec, job.job.terms)
+    lead = LEAD_SEGMENTS * certification_timing.segment_steps(job.job.spec, job.job.terms)
     for name, agent in job.agents.items():
         for step in [] if name in attackers else agent.reported("step"):
             assert step["step"] < kept_until[step["launch"] - 1] + lead, "I2: a restart drops at most two segments"

@@ -20,7 +20,7 @@ from hydra_node.p2p.dht.service import Dht
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import claim_everything
-from hydra_node.protocol.jobs.rendezvous import discover_peers
+from hydra_node.protocol.jobs.peer_discovery import discover_peers
 from tests.support.chain.committee import skip_time
 from tests.support.p2p.peers import peer as start_peer
 from tests.support.validator.campaigns import open_campaign

@@ -15,8 +15,8 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.projection import projection_of, validator_weights
 from hydra_node.chain.enums import Role
 from hydra_node.p2p.identity import Identity, verify
-from hydra_node.protocol.jobs import registration, rendezvous
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs import peer_discovery, registration
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.seats import candidates, free_stake
 from hydra_node.roles.contributor.admission import find_admission
 from tests.support.events import FakeHistory
@@ -55,15 +55,15 @@ def poll(client: Any) -> None:
     """Ask what validators, trainers, gateways and dashboards ask again and again."""
     history = client.history
     assert registration.enrollment_of(client, JOB).active() == {ANN.peer_id: "ann"}
-    assert ANN.peer_id in [address.peer_id for address in rendezvous.announced_peers(client)]
+    assert ANN.peer_id in [address.peer_id for address in peer_discovery.announced_peers(client)]
     assert validator_weights(history).keys() == {"eve"}
     assert find_admission(history, CAMPAIGN, "ann").room == 90
     assert len(history.find(events.TrainerJoined, trainer="ann")) == 1
     candidates(history, registration.enrollment_of(client, JOB), STAKE)
     free_stake(history, "eve")
     registration.committee_peers(client, JOB)
-    rendezvous.validator_peers(client)
-    head_of(history, JOB)
+    peer_discovery.validator_peers(client)
+    certified_head_of(history, JOB)
     projection_of(history)
 
 

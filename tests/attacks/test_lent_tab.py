@@ -20,7 +20,7 @@ from hydra_node.gateway.service import PROBATION
 from hydra_node.hosting.network import PersonStatus
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.roles.participant.datasets import with_peers
 from hydra_node.session.config import config_file
 from tests.support.hosting import Hosted, hosted

@@ -29,7 +29,7 @@ from hydra_node.p2p.node.peer import BLOCKS_PROTOCOL
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.protocol.jobs import registration
-from hydra_node.protocol.jobs.job import load_spec, swarm_id
+from hydra_node.protocol.jobs.job_files import load_spec, swarm_id
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.roles.contributor.submit import new_opening
 from hydra_node.roles.participant.datasets import with_peers

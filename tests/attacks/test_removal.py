@@ -19,7 +19,7 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.hosting.members import MemberBook
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.roles.contributor.submit import new_opening
 from hydra_node.system import supervisor
 from tests.support import hosting
@@ -169,7 +169,7 @@ def test_a_removal_ends_a_job_pays_its_certified_steps_and_frees_the_stake(
 
     def certified_steps() -> int:
         chain.history.refresh()
-        return head_of(chain.history, number).step
+        return certified_head_of(chain.history, number).step
 
     until(certified_steps)
     assert chain.stakes.account_of(Role.TRAINER, ann.address).allocated == 5000 * HYDRA

@@ -12,7 +12,7 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine.manifest import evaluation_file
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
-from hydra_node.protocol.jobs import pace
+from hydra_node.protocol.jobs import certification_timing
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_validator.audit.judge import TrainingJudge
@@ -39,7 +39,9 @@ async def test_checked_steps_are_paid_although_a_mole_claims_to_train(
     world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:
     """Neither a full segment nor the committee's clock comes before the work ends."""
-    monkeypatch.setattr(pace, "DEVNET_CLOCK", pace.DEVNET_CLOCK._replace(certify_seconds=10**6))
+    monkeypatch.setattr(
+        certification_timing, "DEVNET_TIMING", certification_timing.DEVNET_TIMING._replace(certify_seconds=10**6)
+    )
     terms: dict[str, Any] = {"steps": 3000, "min_trainers": 1, "audit_rate": 0.05, "stall_seconds": 10**6}
     async with audited_job(world, {"val": Seat()}, "ann", "mole", **terms) as job, coalition(job, "ann") as ann:
         swarm, job_id = await ann.swarm(), job.job.job_id

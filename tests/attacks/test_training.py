@@ -23,7 +23,7 @@ from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import Review
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.jobs import deterrence
-from hydra_node.protocol.jobs.job import audit_warnings
+from hydra_node.protocol.jobs.job_files import audit_warnings
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
@@ -218,7 +218,9 @@ async def test_steering(world: World, outcome: Outcome, tickets: list[int], rate
     assert not (was_caught and pay) or accounts.document.false_steps == (0,)
     name = f"steering at a rate of {rate:g} with a committee of {len(tickets)}"
     missed = 1 - deterrence.replay_probability(job.job.terms, 12)
-    unseen = math.prod(missed * (1 - deterrence.covered_steps(job.job.spec, count / 18) / 40) for count in tickets)
+    unseen = math.prod(
+        missed * (1 - deterrence.expected_replayed_steps(job.job.spec, count / 18) / 40) for count in tickets
+    )
     row = {"attacker_gain": accounts.profit["eve"], "honest_loss": pay, "parties": accounts.profit}
     outcome(f"{name}: {'caught' if was_caught else 'not caught'}", **row, residual=rate < 1)
     if rate < 1:

@@ -22,7 +22,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.runner.accusations import Judgment, evidence_limit
 from hydra_node.runner.replay import Offense
@@ -101,7 +101,7 @@ class UpholdsUnseen(FalseResult):
         return await super()._ballot(replace(inputs, reports=without_it), None)
 
     def _segments(self) -> int:
-        return len(head_of(self._history, self._job_id).certifications)
+        return len(certified_head_of(self._history, self._job_id).certifications)
 
 
 @pytest.mark.parametrize("world", [60], indirect=True, ids=["appeals"])

@@ -10,7 +10,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import API_FILE
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
 from tests.rehearsal.machines import Friends, Machine
@@ -21,7 +21,7 @@ def owed(friends: Friends, client: ChainClient, job: int, keeper: Machine, node:
 
     The records come from the validator on `keeper` that has the data directory `node`.
     """
-    head = head_of(client.history, job)
+    head = certified_head_of(client.history, job)
     terms = client.training.terms(job)
     assert head.step == terms.steps, f"job {job} ended early"
     with (

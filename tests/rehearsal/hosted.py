@@ -30,7 +30,7 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.hosting import treasury
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system import filesystem
 from tests.rehearsal import books
 from tests.rehearsal.machines import (
@@ -166,7 +166,7 @@ class HostedRehearsal(Rehearsal):
     async def disrupt(self, job: int) -> None:
         friends, history = self.friends, self.client.history
         async with self.mishaps.turn:
-            step = await friends.until(lambda: head_of(history, job).step, "a certified step")
+            step = await friends.until(lambda: certified_head_of(history, job).step, "a certified step")
             assert step < LONG_JOB_STEPS, "the job was over before the power cut"
             self.say(f"the host loses its power for {POWER_CUT_SECONDS} s, after step {step}")
             lag = await self.lag_of_the_chain()
@@ -176,7 +176,9 @@ class HostedRehearsal(Rehearsal):
                 status, _ = await asyncio.gather(asking, asyncio.sleep(POWER_CUT_SECONDS))
             assert "the host" in status["volunteer"]["outage"]
             await self.boot_host()
-            await friends.until(lambda: head_of(history, job).step > step, "a certified step after the power cut")
+            await friends.until(
+                lambda: certified_head_of(history, job).step > step, "a certified step after the power cut"
+            )
             assert await self.lag_of_the_chain() - lag > POWER_CUT_SECONDS, "the clock ran during the power cut"
 
             self.say(f"the job goes on, and the host loses its connection for {CUT_OFF_SECONDS} s")

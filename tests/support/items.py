@@ -7,7 +7,7 @@ import numpy as np
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 
 
 def labeled_view(column: Column, classes: int) -> RowView:

@@ -16,11 +16,11 @@ from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.protocol.campaigns.checks import CheckedItem, CheckedSubmission
-from hydra_node.protocol.campaigns.quality import ClipMeasures
-from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
+from hydra_node.protocol.campaigns.clip_quality import ClipMeasures
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Scores
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore

@@ -14,8 +14,8 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.access import may_read_rows
-from hydra_node.protocol.campaigns.checks import serve_checks
-from hydra_node.protocol.jobs import registration, rendezvous
+from hydra_node.protocol.campaigns.arrival_checks import serve_checks
+from hydra_node.protocol.jobs import peer_discovery, registration
 from hydra_node.session.recovery import Recovery
 from hydra_node.system import extras
 from hydra_validator.campaign.checking import CheckLog
@@ -109,7 +109,7 @@ class Validator:
         host = self.services.host
         client = self.services.watch.client
         if ip_address(host.address.host).is_global or client.deployment.chain_id in LOCAL_CHAINS:
-            rendezvous.announce(client, host.identity, host.address)
+            peer_discovery.announce(client, host.identity, host.address)
         else:
             text = f"{host.address.host} is not public, so this validator may miss work; pass --listen and --announce"
             self.services.report(Notice(text))

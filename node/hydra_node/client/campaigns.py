@@ -8,8 +8,8 @@ from hydra_node.client.submissions import Submission
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
-from hydra_node.protocol.campaigns.queue import expire_overdue
 from hydra_node.roles.contributor import workflow
 from hydra_node.roles.participant.status import CampaignStatus, campaign_status
 from hydra_node.roles.sponsor.campaigns import follow, inviting

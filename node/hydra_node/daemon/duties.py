@@ -31,7 +31,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
-from hydra_node.protocol.jobs.job import NoModelError, pin_model
+from hydra_node.protocol.jobs.job_files import NoModelError, pin_model
 from hydra_node.roles.contributor.submit import reveal_due
 from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset, keep_review_current
 from hydra_node.runner import disk

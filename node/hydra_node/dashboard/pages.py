@@ -21,10 +21,10 @@ from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Plan
 from hydra_node.models.exported.script import placeholders_of
 from hydra_node.models.recipe import RECIPE_FILE, NetworkRecipe
+from hydra_node.protocol.campaigns.budget_queue import intake_of, reveal_deadline
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.queue import intake_of, reveal_deadline
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.roles.contributor.status import submission_status
 from hydra_node.roles.participant.computers import Computer

@@ -21,11 +21,11 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.curves import SCALE, StepMetrics, extend
-from hydra_node.protocol.jobs.head import Certification, Head, head_of
-from hydra_node.protocol.jobs.pace import clock_of, describe_best_effort
+from hydra_node.protocol.jobs.certification_timing import committee_timing, describe_best_effort
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.jobs.segments import fetch_segment
+from hydra_node.protocol.learning_curve import SCALE, StepMetrics, extend
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.web.cache import Loaded
 
@@ -42,7 +42,7 @@ _NO_RESULT = SettlementDocument([])
 def row(view: ChainView, number: int) -> dict[str, Any]:
     """Return a job's title, progress, spend and a coarse version of its curves."""
     spec = _spec(view, number)
-    head = head_of(view.history, number)
+    head = certified_head_of(view.history, number)
     loaded = _final_document(view, number)
     final = loaded.value or _NO_RESULT
     unsettled = [each for each in head.certifications if each.first_step >= final.steps]
@@ -70,7 +70,7 @@ def scored_jobs(view: ChainView) -> list[dict[str, Any]]:
 
 def is_trained(view: ChainView, number: int) -> bool:
     """Return whether a job's training is over, and this machine has its last checkpoint. The audit may still go on."""
-    step = head_of(view.history, number).step
+    step = certified_head_of(view.history, number).step
     is_closing = bool(view.history.find(events.RoundOpened, job_id=number, closing=True))
     is_canceled = bool(view.projection.jobs[number].canceled_at)
     is_over = is_closing or is_canceled or step == view.projection.trainings[number].steps
@@ -87,7 +87,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
     if current and current.appeal_end:
         proposed = view.history.find(events.ResultProposed, job_id=number)[-1].result
         audited = _document(view, number, proposed).value or final
-    head = head_of(view.history, number)
+    head = certified_head_of(view.history, number)
     sampled = _sample_metrics(view, head.certifications, PAGE_SEGMENTS)
     curve = view.run_of(number).curve()
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
@@ -111,7 +111,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
     }
 
 
-def _headline(view: ChainView, number: int, spec: TrainingSpec | None, head: Head) -> dict[str, Any]:
+def _headline(view: ChainView, number: int, spec: TrainingSpec | None, head: CertifiedHead) -> dict[str, Any]:
     return {
         "title": spec and job_title(spec),
         "description": spec and describe_model(spec),
@@ -120,7 +120,7 @@ def _headline(view: ChainView, number: int, spec: TrainingSpec | None, head: Hea
     }
 
 
-def _spent(view: ChainView, number: int, spec: TrainingSpec | None, head: Head) -> int:
+def _spent(view: ChainView, number: int, spec: TrainingSpec | None, head: CertifiedHead) -> int:
     """Return a job's pay and fees in wei. Until it ends, every certified step counts as a full batch."""
     job = view.projection.jobs[number]
     if job.ended_at:
@@ -157,7 +157,7 @@ def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: 
     return settlements.fetch(ipfs, number, Result(root, total, False, [], cid), FETCH_TIMEOUT)
 
 
-def _progress(view: ChainView, number: int, head: Head) -> dict[str, Any]:
+def _progress(view: ChainView, number: int, head: CertifiedHead) -> dict[str, Any]:
     """Count the certified steps, and extrapolate the end of training from the latest moves of the committee."""
     job = view.projection.jobs[number]
     terms = view.projection.trainings[number]
@@ -171,7 +171,7 @@ def _progress(view: ChainView, number: int, head: Head) -> dict[str, Any]:
     if is_training:
         (first, start), (last, latest) = marks[0], marks[-1]
         longest_gap = max((later - earlier for (_, earlier), (_, later) in pairwise(marks)), default=0)
-        if view.now > latest + 2 * max(longest_gap, clock_of(view.chain_id).min_stall_seconds):
+        if view.now > latest + 2 * max(longest_gap, committee_timing(view.chain_id).min_stall_seconds):
             stalled_at = latest
         elif last > first:
             end_at = min(job.work_end, latest + (latest - start) * (terms.steps - last) // (last - first))
@@ -266,7 +266,7 @@ def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:
     return points[:-1:stride] + points[-1:]
 
 
-def _trainers(view: ChainView, number: int, head: Head, document: SettlementDocument) -> list[dict[str, Any]]:
+def _trainers(view: ChainView, number: int, head: CertifiedHead, document: SettlementDocument) -> list[dict[str, Any]]:
     history = view.history
     rewards = document.rewards()
     banned = {event.trainer: event.slashed for event in history.find(events.TrainerBanned, job_id=number)}

@@ -14,7 +14,7 @@ from hydra_node.datasets.columns import MAX_UNBINNED, MISSING_GROUP, Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import values
 from hydra_node.evaluation.results import SliceKind
-from hydra_node.protocol.campaigns.wants import Condition
+from hydra_node.protocol.campaigns.wanted_groups import Condition
 
 MAX_GROUPS = 300
 _QUARTILES = (0.25, 0.5, 0.75)

@@ -60,23 +60,23 @@ def settle_bonds(client: ChainClient, **filters: int) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Rewards:
+class RewardAmounts:
     """Nonzero amounts in wei by job ID, and the jobs without valid evidence."""
 
     amounts: Mapping[int, int]
     unreadable: tuple[int, ...]
 
 
-async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> Rewards:
+async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> RewardAmounts:
     """Settle this account's bonds, claim its rewards from every job, and return the rewards paid."""
     await asyncio.to_thread(client.history.refresh)
     await asyncio.to_thread(settle_bonds, client)
     trees, unreadable = await _fetch_trees(client, ipfs, latest_evidence(client.history))
     paid = {job: await asyncio.to_thread(claim, client, trees[job], client.address) for job in sorted(trees)}
-    return Rewards({job: amount for job, amount in paid.items() if amount}, unreadable)
+    return RewardAmounts({job: amount for job, amount in paid.items() if amount}, unreadable)
 
 
-async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: Iterable[int]) -> Rewards:
+async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: Iterable[int]) -> RewardAmounts:
     """Return the unclaimed rewards of `account`."""
     trees, unreadable = await _fetch_trees(client, ipfs, jobs)
     amounts = {}
@@ -85,7 +85,7 @@ async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: I
         claimed = await asyncio.to_thread(client.escrow.claimed, job, account)
         if reward is not None and reward.cumulative > claimed:
             amounts[job] = reward.cumulative - claimed
-    return Rewards(amounts, unreadable)
+    return RewardAmounts(amounts, unreadable)
 
 
 async def _fetch_trees(

@@ -17,7 +17,7 @@ from hydra_node.errors import RefusedInputError
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.curves import Curve
+from hydra_node.protocol.learning_curve import Curve
 
 
 class InvalidSettlementError(RefusedInputError):
@@ -28,7 +28,7 @@ class ResultUnavailableError(ContentNotFoundError):
     """Part of a job's result could not be fetched, which says nothing about what the job produced."""
 
 
-class Penalty(NamedTuple):
+class AccusationVerdict(NamedTuple):
     """An entry of a training result: slash the `culprit` of an accusation or, without one, burn the accuser's bond."""
 
     accusation: int
@@ -116,7 +116,7 @@ def round_stage(history: EventStore, job_id: int) -> VoteOpened | ResultProposed
 
 
 @contextlib.contextmanager
-def fetching_result(history: EventStore, job_id: int, what: str, alternative: str = "") -> Iterator[None]:
+def explain_missing_result(history: EventStore, job_id: int, what: str, alternative: str = "") -> Iterator[None]:
     """Raise ResultUnavailableError about `what` if no peer provides content. `alternative` extends the remedy."""
     try:
         yield

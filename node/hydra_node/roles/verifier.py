@@ -97,7 +97,7 @@ class JobVerification:
         peer = self.node.shared(self.client) if self.may_accuse else self.node.guest(self.client)
         async with peer as host:
             await require_reader(host, self.client, self.number)
-            with settlements.fetching_result(self.client.history, self.number, f"part of job {self.number}"):
+            with settlements.explain_missing_result(self.client.history, self.number, f"part of job {self.number}"):
                 try:
                     with JobSandbox() as sandbox:
                         is_true = await self._verify(host, sandbox)

@@ -16,8 +16,8 @@ from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_s
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
-from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
+from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.protocol.jobs.job_files import TrainingJob, swarm_id
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import (
     MAX_STEP_BYTES,
@@ -88,7 +88,7 @@ class Case:
     @classmethod
     def of(cls, client: ChainClient, accused: Accused) -> Self:
         enrollment = enrollment_of(client, accused.job_id, before=accused)
-        launches = head_of(client.history, accused.job_id, before=accused).launch
+        launches = certified_head_of(client.history, accused.job_id, before=accused).launch
         swarms = frozenset(swarm_id(client, accused.job_id, launch) for launch in range(1, launches + 1))
         return cls(accused.cid, swarms, dict(enrollment.wallets), enrollment.slashed)
 

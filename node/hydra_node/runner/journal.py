@@ -48,8 +48,8 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.jobs.head import Head
-from hydra_node.protocol.jobs.pace import max_segment_steps
+from hydra_node.protocol.jobs.certification_timing import max_segment_steps
+from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
 from hydra_node.system import filesystem
 
@@ -159,7 +159,7 @@ class Journal:
         numbers = range(known_views + 1, entry.record.view + 1)
         return [self.entry(view_file(launch, number)) for number in numbers], entry
 
-    def proof(self, head: Head) -> list[Entry]:
+    def proof(self, head: CertifiedHead) -> list[Entry]:
         """Return the views and the step that locate the head in its launch's log; empty if any is missing."""
         try:
             if head.step == head.first_step:

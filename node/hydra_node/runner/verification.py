@@ -27,8 +27,8 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.job import checkpoint_limit, load_spec, pin_inputs, swarm_id
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
+from hydra_node.protocol.jobs.job_files import checkpoint_limit, load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import (
     InvalidEvidenceError,
@@ -135,7 +135,7 @@ class CertifiedJob:
     spec: TrainingSpec
     model: Model
     samples: SampleSource
-    head: Head
+    head: CertifiedHead
     wallets: Mapping[str, str]
     swarms: Mapping[int, bytes]
     ipfs: IpfsClient
@@ -147,7 +147,7 @@ class CertifiedJob:
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin_inputs(ipfs, spec, tag)
         model, samples = sandbox.open(ipfs, spec, WorkerOptions(threads=threads))
-        head = head_of(client.history, job_id)
+        head = certified_head_of(client.history, job_id)
         swarms = {launch: swarm_id(client, job_id, launch) for launch in range(1, head.launch + 1)}
         return cls(job_id, spec, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
 

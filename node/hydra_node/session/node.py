@@ -189,7 +189,7 @@ class WalletNode:
 
     async def _choose_identity(self, client: ChainClient | None, *, is_named: bool) -> Identity | None:
         """Return the node's peer key, or None for the key file of a node without a wallet. Raises WalletInUseError."""
-        from hydra_node.protocol.jobs import rendezvous
+        from hydra_node.protocol.jobs import peer_discovery
 
         if client is None or client.sender is None:
             return None
@@ -197,11 +197,11 @@ class WalletNode:
             return peer_key.local_identity(client, self.folder)
 
         identity = peer_key.wallet_identity(client)
-        announced = await asyncio.to_thread(rendezvous.announced_peers, client)
+        announced = await asyncio.to_thread(peer_discovery.announced_peers, client)
         own = [each for each in announced if each.peer_id == identity.peer_id]
         others = [str(each) for each in announced if each not in own]
         # A guest would discover these by itself, but only after its first lookup had found nothing.
-        entries = random.sample(others, min(len(others), rendezvous.MAX_BOOTSTRAP_PEERS))
+        entries = random.sample(others, min(len(others), peer_discovery.MAX_BOOTSTRAP_PEERS))
         async with self._with(bootstrap=(*self.session.bootstrap(), *entries)).guest(client) as guest:
             published = await guest.node.resolve(identity.peer_id)
             await peer_key.require_unused(guest, identity.peer_id, [*published, *own])
@@ -213,7 +213,7 @@ class WalletNode:
     ) -> AsyncIterator[Host]:
         """With `client`, also discover peers on chain, and publish this node's address there if `announce` is set."""
         from hydra_node.p2p.host import Host, default_listen_address, parse_listen
-        from hydra_node.protocol.jobs import rendezvous
+        from hydra_node.protocol.jobs import peer_discovery
 
         peers = self.session.bootstrap()
         config = self.session.config
@@ -225,7 +225,7 @@ class WalletNode:
                 )
             options = replace(options, advertise=parse_listen(f"{config.announce}:0")[0])
         if client is not None and not listen and not peers:
-            announced = await asyncio.to_thread(rendezvous.announced_peers, client)
+            announced = await asyncio.to_thread(peer_discovery.announced_peers, client)
             if announced:
                 listen = default_listen_address(address.host for address in announced)
 
@@ -248,8 +248,8 @@ class WalletNode:
 
                     host.exchange.allows = BlockAccess(host, client).allows
                 if config.announce:
-                    await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
-                await stack.enter_async_context(rendezvous.discover_peers(host.node, client))
+                    await asyncio.to_thread(peer_discovery.announce, client, host.identity, host.address)
+                await stack.enter_async_context(peer_discovery.discover_peers(host.node, client))
             yield host
 
 

@@ -16,9 +16,9 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_columns
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
+from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_node.roles.participant.invitation_links import key_of, new_link
 from hydra_node.roles.sponsor.campaigns.inviting import invite
 from tests.support.browser import Background

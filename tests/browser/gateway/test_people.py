@@ -19,7 +19,7 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.gateway.translation import WORDS_FILE
-from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from tests.support.firefox import Firefox, firefox
 from tests.support.gateway import (
     TIMEOUT_MS,

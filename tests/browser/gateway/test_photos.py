@@ -29,9 +29,9 @@ from hydra_node.gateway.data.uploads import HEADER
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_columns
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
+from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_node.protocol.terms import Offer
 from tests.support.browser import ANNOUNCE, TITLE, Background, BrowserWallet
 from tests.support.data import require_data

@@ -13,7 +13,7 @@ from harness.single_process import accuracy, train_single
 from hydra_node.chain.bindings.events import TrainerBanned
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.gateway.server import STATIC
-from hydra_node.protocol.jobs.job import final_checkpoint
+from hydra_node.protocol.jobs.job_files import final_checkpoint
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.commands import run_in
 from tests.support.gateway import staked_nodes, start_staked

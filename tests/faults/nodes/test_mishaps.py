@@ -17,7 +17,7 @@ import pytest
 from examples.demo.cluster import with_keys
 from hydra_node.chain.bindings import events
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
 from tests.support.computers import Computer, Computers, eventually
@@ -58,7 +58,7 @@ class Group:
 
     def certified(self) -> int:
         self.network.client.history.refresh()
-        return head_of(self.network.client.history, JOB).step
+        return certified_head_of(self.network.client.history, JOB).step
 
     def goes_on(self) -> None:
         """Assert that both trainers work and are certified, and that nobody has left, exited or been accused."""
@@ -112,7 +112,7 @@ def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
 
 
 def test_a_copied_home_is_refused_and_leaves_the_original_alone(group: Group) -> None:
-    launch = head_of(group.network.client.history, JOB).launch
+    launch = certified_head_of(group.network.client.history, JOB).launch
     for copy in (
         train(group.network.clone(group.ann, "ann-copy")),
         validate(group.network.clone(group.validator, "validator-copy")),
@@ -121,7 +121,7 @@ def test_a_copied_home_is_refused_and_leaves_the_original_alone(group: Group) ->
         assert copy.exit_status() == 2
         assert IN_USE in copy.output
     group.goes_on()
-    assert head_of(group.network.client.history, JOB).launch == launch
+    assert certified_head_of(group.network.client.history, JOB).launch == launch
 
 
 def test_a_sponsor_can_follow_its_job_from_two_machines(group: Group) -> None:

@@ -18,7 +18,7 @@ from hydra_node.devnet import network_file
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.protocol.jobs import rendezvous
+from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.roles.participant.diagnosis import check_chain
 from tests.support.commands import PASSWORD, Command, run_in
@@ -107,7 +107,7 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
     deployment = home / "devnet" / "deployment.json"
     client = connect(known.rpc, deployment, WalletStore(home / "keystore").load("me", PASSWORD), tmp_path)
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path))
-    monkeypatch.setattr(rendezvous, "REDIAL_SECONDS", 0.5)
+    monkeypatch.setattr(peer_discovery, "REDIAL_SECONDS", 0.5)
     await asyncio.to_thread(stake_up_to, client, HYDRA_TOKEN.parse("10 HYDRA"))
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -115,8 +115,8 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
     trainer = node_in(tmp_path, wallet="me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
     newcomer = node_in(tmp_path, wallet="you", data_dir=tmp_path / "newcomer")
     async with newcomer.exclusive(connect(known.rpc, deployment)) as (early, _), trainer.exclusive(client) as (host, _):
-        assert host.address in await asyncio.to_thread(rendezvous.announced_peers, client)
-        assert not await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
+        assert host.address in await asyncio.to_thread(peer_discovery.announced_peers, client)
+        assert not await asyncio.to_thread(peer_discovery.announce, client, host.identity, host.address)
         async with asyncio.timeout(30):
             while not early.node.dht.contacts:  # noqa: ASYNC110  no event signals the DHT join
                 await asyncio.sleep(0.1)

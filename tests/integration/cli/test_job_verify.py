@@ -14,7 +14,7 @@ from examples.demo.supervision import Participant
 from hydra_node.chain.bindings.events import Accused, AccuserRewarded
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.runner import stretches, verification
 from hydra_node.runner.sandbox import JobSandbox
@@ -74,7 +74,7 @@ async def test_a_stranger_reproduces_a_job_of_unequal_trainers_with_a_kill(tmp_p
         cluster.client.history.refresh()
         verdict = second_run.last("verified")
         assert verdict["stop"] == STEPS
-        assert verdict["state"] == head_of(cluster.client.history, 1).state.hex()
+        assert verdict["state"] == certified_head_of(cluster.client.history, 1).state.hex()
         assert verdict["model"] == cluster[SPONSOR].last("model_pinned")["cid"]
 
         with JobSandbox() as sandbox:

@@ -17,7 +17,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs import rendezvous
+from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.roles.contributor.submit import commitment_of
 from hydra_node.system import release
 from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time, stranger_lot
@@ -81,7 +81,7 @@ async def test_funds_come_out_of_an_older_network(network: Computers, monkeypatc
         actions.stake(before, Role.TRAINER, 100 * HYDRA)
         job = actions.open_job(validator, JOB, CAMPAIGN)
         form_committee(validator, job)
-        rendezvous.announce(validator, host.identity, host.address)
+        peer_discovery.announce(validator, host.identity, host.address)
         revealed = (bytes(32), 10, "bafy")
         commitment = commitment_of(before, job, wallet.address, revealed, bytes(32))
         submission = actions.commit_submission(before, job, stranger_lot(commitment))

@@ -18,7 +18,7 @@ from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.daemon import background
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.protocol.jobs import rendezvous
+from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from tests.support.commands import PASSWORD, save
@@ -165,7 +165,7 @@ def test_a_trainer_limits_strangers_and_leaves_relaying_to_validators(
     homes: list[Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes: dict[str, PeerNode] = {}
-    discover_peers = rendezvous.discover_peers
+    discover_peers = peer_discovery.discover_peers
 
     def observe(node: PeerNode, client: ChainClient) -> object:
         nodes[node.peer_id] = node
@@ -174,7 +174,7 @@ def test_a_trainer_limits_strangers_and_leaves_relaying_to_validators(
     def node_of(operation: Operation[None], started: str) -> PeerNode:
         return next(nodes[event.fields()["peer"]] for event in operation.watch() if event.kind == started)
 
-    monkeypatch.setattr(rendezvous, "discover_peers", observe)
+    monkeypatch.setattr(peer_discovery, "discover_peers", observe)
     Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     tom, vera = (funded(homes[0], name) for name in ("tom", "vera"))
     with hydra_validator.run(vera, stake=900, no_announce=True) as validating, tom.train(stake=100) as training:

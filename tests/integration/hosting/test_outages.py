@@ -25,7 +25,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.hosting import server
 from hydra_node.hosting.services import spare_resources
 from hydra_node.hosting.treasury import OPERATOR
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from tests.support.commands import PASSWORD, run_in
 from tests.support.computers import Computer, eventually
 from tests.support.hosting import Hosted, hosted
@@ -211,7 +211,7 @@ def test_a_night_in_which_nobody_reaches_the_host_loses_nothing(switch: Switch, 
                 "data", "submit", *data, "--yes", before=WAIT_BEFORE_THE_REVEAL.format(file=str(is_cut_off))
             )
         stake = chain.stakes.stake_of(Role.TRAINER, ann.address)
-        eventually(lambda: fresh(chain).find(Committed) and head_of(chain.history, job.number).step, "work")
+        eventually(lambda: fresh(chain).find(Committed) and certified_head_of(chain.history, job.number).step, "work")
 
         switch.partition(HOST)
         is_cut_off.touch()
@@ -219,10 +219,10 @@ def test_a_night_in_which_nobody_reaches_the_host_loses_nothing(switch: Switch, 
         let_hours_pass(host, 12)
         eventually(lambda: not fresh(chain).find(Seated, job_id=job.number)[-1].trainers, "loss of the trainer's seat")
         assert chain_time(chain.rpc) > evening + 12 * HOUR and not chain.history.find(Revealed)
-        certified = head_of(chain.history, job.number).step
+        certified = certified_head_of(chain.history, job.number).step
 
         switch.heal(HOST)
-        eventually(lambda: head_of(fresh(chain), job.number).step > certified, "further certified step", 600)
+        eventually(lambda: certified_head_of(fresh(chain), job.number).step > certified, "further certified step", 600)
         eventually(lambda: fresh(chain).find(Revealed), f"reveal; see {contributor.log}")
         host.owner.campaign(campaign).cancel()
         job.cancel()
@@ -283,7 +283,7 @@ def test_a_volunteer_goes_on_by_itself_when_its_job_is_lost(host: Hosted, tmp_pa
         host.network.backup(tmp_path / "monday.zip")
         ann.volunteer.start()
         lost = host.owner.create_job(long_job(host.owner))
-        eventually(lambda: head_of(fresh(chain), lost.number).step, "certified step")
+        eventually(lambda: certified_head_of(fresh(chain), lost.number).step, "certified step")
         following = host.owner.session.start(lost._follow)
 
         restore(host, tmp_path / "monday.zip")

@@ -22,7 +22,7 @@ from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system.routes import mdns
 from tests.integration.hosting.test_outages import fresh, open_campaign, table
 from tests.support.browser import Background
@@ -152,7 +152,7 @@ def test_a_proxy_carries_a_whole_network(switch: Switch, tmp_path: Path, monkeyp
         request = JobRequest(model="mlp", data=f"campaign:{campaign}", training=training, early_stopping=False)
         job = host.owner.create_job(request).number
         eventually(lambda: all(chain.escrow.claimed(job, each) for each in accounts), "pay for the job", 900)
-        assert head_of(fresh(chain), job).step == training.steps
+        assert certified_head_of(fresh(chain), job).step == training.steps
 
 
 def test_members_go_on_when_the_hosts_address_changes(switch: Switch, host: Hosted, tmp_path: Path) -> None:
@@ -167,17 +167,19 @@ def test_members_go_on_when_the_hosts_address_changes(switch: Switch, host: Host
         job = host.owner.create_job(
             JobRequest(model="mlp", data=data, columns=LABELED, training=training, early_stopping=False)
         )
-        eventually(lambda: head_of(fresh(chain), job.number).step, "certified step", 600)
+        eventually(lambda: certified_head_of(fresh(chain), job.number).step, "certified step", 600)
 
         switch.readdress(HOST, NEW_ADDRESS)
-        assert head_of(fresh(chain), job.number).step < training.steps / 2, "the job was nearly over before the move"
+        assert certified_head_of(fresh(chain), job.number).step < training.steps / 2, (
+            "the job was nearly over before the move"
+        )
         eventually(lambda: NEW_ADDRESS in host.network.status().addresses[0], "notice of the new address", 30)
         assert f"address has changed from {switch.address(HOST)}" in run_on(switch, HOST, host.home, "host", "status")
         run_on(switch, HOST, host.home, "transfer", 1, "--to", accounts[0], "--yes")
         run_on(switch, ANN, tmp_path / "ann", "transfer", 1, "--to", accounts[1], "--yes")
 
         eventually(lambda: all(chain.escrow.claimed(job.number, each) for each in accounts), "pay", 600)
-        assert head_of(fresh(chain), job.number).step == training.steps
+        assert certified_head_of(fresh(chain), job.number).step == training.steps
 
     moved = host.network.status().invitations[0]
     assert moved.page_link == invitation.page_link and NEW_ADDRESS in moved.page_link_by_address

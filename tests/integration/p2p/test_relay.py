@@ -27,7 +27,7 @@ from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import FairQueue
-from hydra_node.protocol.jobs import rendezvous
+from hydra_node.protocol.jobs import peer_discovery
 from tests.support.events import fast_poller
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, request_dial_back, until
 
@@ -247,10 +247,10 @@ async def test_a_flood_of_circuits_does_not_cut_a_contributor_off(
         BlockExchange(contributor, source)
         lost: list[PeerId] = []
         validator.on_disconnect(lost.append)
-        monkeypatch.setattr(rendezvous, "_staked_peers", lambda _: [])
-        monkeypatch.setattr(rendezvous, "validator_peers", lambda _: [address_of(validator)])
-        monkeypatch.setattr(rendezvous, "validator_ids", lambda _: frozenset())
-        async with rendezvous.discover_peers(contributor, MagicMock(poller=fast_poller())):
+        monkeypatch.setattr(peer_discovery, "_staked_peers", lambda _: [])
+        monkeypatch.setattr(peer_discovery, "validator_peers", lambda _: [address_of(validator)])
+        monkeypatch.setattr(peer_discovery, "validator_ids", lambda _: frozenset())
+        async with peer_discovery.discover_peers(contributor, MagicMock(poller=fast_poller())):
             await until(lambda: contributor.peer_id in validator.peers)
             for _ in range(4 * relay.MAX_TUNNELS):
                 header = msgspec.msgpack.encode(relay.RelayHeader(contributor.peer_id, os.urandom(16), 0))

@@ -17,7 +17,7 @@ from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.job import pin, pin_inputs, pin_result
+from hydra_node.protocol.jobs.job_files import pin, pin_inputs, pin_result
 from tests.support.ipfs.hostile import COLUMNS, Forger
 
 

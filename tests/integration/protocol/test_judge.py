@@ -23,7 +23,7 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.campaigns.checks import CheckedSubmission, fetch_checks, serve_checks
+from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission, fetch_checks, serve_checks
 from hydra_node.protocol.claims import reward_tree, settle_bonds
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.admission import commit_authorization

@@ -16,7 +16,7 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS
-from hydra_node.protocol.jobs.job import pin_result
+from hydra_node.protocol.jobs.job_files import pin_result
 from hydra_validator.committee.retention import keep, keep_for_good
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore

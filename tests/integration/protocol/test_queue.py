@@ -14,8 +14,8 @@ from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue, free_items, free_unchecked_items, is_queued
 from hydra_node.protocol.campaigns.invitations import invitations
-from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, free_unchecked_items, has_place
 from hydra_node.roles.contributor.submit import Opening, new_opening
 from hydra_validator.campaign.payloads import reveals_of
 from hydra_validator.scoring.pay import Claim, divide
@@ -96,7 +96,7 @@ class Play:
         """Pay as validators would now, if every item were accepted and every invited one earned a tenfold bonus."""
         self.history.refresh()
         commits = self.history.find(Committed, job_id=self.campaign)
-        assert {each.submission_id for each in commits if has_place(self.history, each)} == set(self.guaranteed)
+        assert {each.submission_id for each in commits if is_queued(self.history, each)} == set(self.guaranteed)
         reveals = reveals_of(self.history, self.campaign)
         assert {each.id for each in reveals} == self.guaranteed.keys() - self.unrevealed.keys()
         claims = [

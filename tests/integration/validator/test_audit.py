@@ -17,7 +17,7 @@ from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs import errors
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.job import final_checkpoint
+from hydra_node.protocol.jobs.job_files import final_checkpoint
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.runner.journal import CHECKPOINT_STEPS, Journal, step_file
 from hydra_validator.audit.judge import TrainingJudge

@@ -22,8 +22,8 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import claim_everything
-from hydra_node.protocol.jobs import rendezvous
-from hydra_node.protocol.jobs.job import pin_model
+from hydra_node.protocol.jobs import peer_discovery
+from hydra_node.protocol.jobs.job_files import pin_model
 from hydra_node.protocol.settlements import ResultUnavailableError
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
@@ -47,7 +47,10 @@ def world(tmp_path: Path) -> Iterator[World]:
 @contextlib.asynccontextmanager
 async def online(world: World, folder: str) -> AsyncIterator[Host]:
     """Run a node that knows only the chain."""
-    async with Host.start(world.folder / folder) as host, rendezvous.discover_peers(host.node, world.client("sponsor")):
+    async with (
+        Host.start(world.folder / folder) as host,
+        peer_discovery.discover_peers(host.node, world.client("sponsor")),
+    ):
         yield host
 
 

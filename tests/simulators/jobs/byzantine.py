@@ -14,7 +14,7 @@ from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor.codec import measure
 from hydra_node.allreduce.tensor.vectors import Vector, raw, vector_digest
 from hydra_node.chain.bindings.structs import Certificate, Launch
-from hydra_node.protocol.jobs.head import Head
+from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from tests.simulators.allreduce.invariants import BATCH, SIZE, gradient
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State, step_record
 from tests.simulators.jobs.chain import Accusation, Move
@@ -31,12 +31,12 @@ class ByzantineTrainer(Trainer):
     def claim(self) -> Claim:
         return Claim(self.head.launch, super().claim().steps, is_training=True)
 
-    def serve_state(self, head: Head) -> State | None:
+    def serve_state(self, head: CertifiedHead) -> State | None:
         return None
 
 
 class Silent(ByzantineTrainer):
-    def _take_part(self, head: Head) -> None:
+    def _take_part(self, head: CertifiedHead) -> None:
         pass
 
     def claim(self) -> Claim:
@@ -68,7 +68,7 @@ class FalseContributor(ByzantineTrainer):
 
 
 class FalseSummer(ByzantineTrainer):
-    def _take_part(self, head: Head) -> None:
+    def _take_part(self, head: CertifiedHead) -> None:
         self.member_class = false_sum(self.world.schedule.attacks_from)
         super()._take_part(head)
 
@@ -177,7 +177,7 @@ class ByzantineValidator(Validator):
         self._proposal = None
         self._propose(world.rng.choice(moves))
 
-    def serve_state(self, head: Head) -> State | None:
+    def serve_state(self, head: CertifiedHead) -> State | None:
         return None
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple, NoReturn
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.chain.bindings.structs import Certificate, Launch
-from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead, Restart
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State, is_signed_for, replay, step_record
 from tests.simulators.jobs.schedule import JobSchedule
 
@@ -34,7 +34,7 @@ class SimulatedChain:
     """
 
     def __init__(self, schedule: JobSchedule, fail: Callable[[str], NoReturn]) -> None:
-        self.head = Head()
+        self.head = CertifiedHead()
         self.accusations: list[Accusation] = []
         self.certified: set[bytes] = set()
         self.false_steps = 0
@@ -59,11 +59,11 @@ class SimulatedChain:
         if isinstance(move, Certificate):
             self._check_certificate(move)
             certification = Certification(head.launch, head.step, move, len(signers))
-            self.head = Head(head.restarts, (*head.certifications, certification), following)
+            self.head = CertifiedHead(head.restarts, (*head.certifications, certification), following)
         else:
             if honest := self._schedule.honest_trainers.intersection(move.expelled):
                 self._fail(f"the committee expelled {sorted(honest)}")
-            self.head = Head((*head.restarts, Restart(head.step, move)), head.certifications, following)
+            self.head = CertifiedHead((*head.restarts, Restart(head.step, move)), head.certifications, following)
 
     def _check_certificate(self, certificate: Certificate) -> None:
         """Check that the certified log stays one chain of true states, and at a rate of 1 of true steps."""

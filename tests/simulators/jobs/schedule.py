@@ -8,7 +8,7 @@ from functools import cached_property
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs import deterrence, estimate, pace
+from hydra_node.protocol.jobs import certification_timing, deterrence, estimate
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_validator.audit.timing import AuditTiming
 from tests.simulators.allreduce.invariants import BATCH, SIZE
@@ -142,7 +142,7 @@ class JobSchedule:
         rng = random.Random(seed)
         spec = _spec(rng.choice((1, 9, 20, 200)), rng.choice((0.0, 1e-9, 0.05, 0.99, 1.0)))
         stake = deterrence.lowest_stake(spec, RATE) * rng.choice((1, 3, 10**9))
-        clock = pace.DEVNET_CLOCK
+        clock = certification_timing.DEVNET_TIMING
         terms = TrainingTerms(RATE, stake, spec.steps, 1, spec.seats)
         shortest = estimate.catch_up_seconds(spec, terms, REPLAY_SPEED, clock)
         window = rng.choice((shortest, 3 * shortest))
@@ -163,7 +163,7 @@ def timing_of(steps: int, segment_steps: int, stall_seconds: int, audit_rate: fl
     """Return a job with the lowest stake that allows such segments."""
     spec = _spec(steps, audit_rate)
     terms = TrainingTerms(RATE, deterrence.lowest_stake(spec, RATE, segment_steps), steps, 1, seats=64)
-    clock = pace.DEVNET_CLOCK._replace(certify_seconds=stall_seconds, min_stall_seconds=stall_seconds)
+    clock = certification_timing.DEVNET_TIMING._replace(certify_seconds=stall_seconds, min_stall_seconds=stall_seconds)
     return FixedSegments(spec, terms, clock, 600, 60, 16 * REPLAY_SPEED, segment_steps)
 
 

@@ -16,7 +16,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass
 from functools import partial
 
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS, CertifiedHead
 from tests.simulators.jobs.byzantine import TRAINERS, VALIDATORS
 from tests.simulators.jobs.schedule import JobSchedule, Outage
 from tests.simulators.jobs.trainer import Ledger
@@ -27,7 +27,7 @@ from tests.simulators.jobs.world import POLL_SECONDS, Journal, Node, World
 class Outcome:
     """A finished job: its last `head`, the certified `false_steps`, and the most steps that an honest trainer lost."""
 
-    head: Head
+    head: CertifiedHead
     seconds: float
     false_steps: int
     most_lost: int

@@ -22,7 +22,7 @@ from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.tensor.codec import CODECS, measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.protocol.jobs.head import Head
+from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, gradient, plan
 from tests.simulators.jobs.arithmetic import CLIP_SLACK, INITIAL_STATE, State
 from tests.simulators.jobs.chain import swarm_id
@@ -66,7 +66,7 @@ class Trainer(Node):
 
     def __init__(self, world: World, name: str, journal: Journal, ledger: Ledger) -> None:
         super().__init__(world, name, journal)
-        self.head = Head()
+        self.head = CertifiedHead()
         self.session: Session | None = None
         self._ledger = ledger
         self._sits_out = 0
@@ -106,7 +106,7 @@ class Trainer(Node):
         schedule = self.world.schedule
         return self.head.is_due(step, schedule.timing.segment_steps) and self.world.now < schedule.stop_at
 
-    def _take_part(self, head: Head) -> None:
+    def _take_part(self, head: CertifiedHead) -> None:
         """Return to the head, and found or join the swarm of its launch."""
         is_founding = head.step == head.first_step and self.name in head.roster
         at_head = self.fetch_state(head) if is_founding else self.journal.state_at(head)
@@ -134,7 +134,7 @@ class Trainer(Node):
         if at_head is not None and proof:
             self._feed(session, ev.CheckpointLoaded(b"".join(msg.pack_state(proof, raw(at_head.parameters)))))
 
-    def _proof(self, head: Head) -> list[Entry]:
+    def _proof(self, head: CertifiedHead) -> list[Entry]:
         """Return the entries that locate the head in its launch's log, if the journal has them."""
         if head.step == head.first_step:
             first = self.journal.steps.get((head.launch, head.step))

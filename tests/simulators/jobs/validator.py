@@ -7,7 +7,7 @@ from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.chain.bindings.structs import Certificate, Launch
-from hydra_node.protocol.jobs.head import Head
+from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from hydra_validator.audit.backlog import Backlog, Sampling
 from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
 from hydra_validator.audit.replayer import work_of
@@ -34,7 +34,7 @@ class Validator(Node):
         self._spare_samples = 0.0
         self.certifier = Certifier(schedule.timing, self._backlog, world.now)
         self.online: frozenset[str] = frozenset()
-        self._followed = Head()  # the head at which it resumed
+        self._followed = CertifiedHead()  # the head at which it resumed
         self._state: State | None = None
         self._last: StoredStep | None = None
         self._checked: dict[int, Entry] = {}
@@ -89,7 +89,7 @@ class Validator(Node):
         has_reached_it = state.step >= head.step
         return head.restarts != self._followed.restarts or (has_reached_it and not self.certifier.is_on_head)
 
-    def _resume(self, head: Head) -> None:
+    def _resume(self, head: CertifiedHead) -> None:
         state = self.fetch_state(head)
         if state is not None:
             self._followed, self._state, self._last = head, state, None

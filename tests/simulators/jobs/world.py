@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, NoReturn
 
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.protocol.jobs.head import Head
+from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from tests.simulators.allreduce.simulator import InvariantViolationError
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State
 from tests.simulators.jobs.chain import Accusation, SimulatedChain
@@ -40,7 +40,7 @@ class Journal:
     states: dict[bytes, State] = field(default_factory=dict)
     drawn: dict[bytes, Accusation] = field(default_factory=dict)
 
-    def state_at(self, head: Head) -> State | None:
+    def state_at(self, head: CertifiedHead) -> State | None:
         return self.states.get(head.state) if head.step else INITIAL_STATE
 
 
@@ -108,10 +108,10 @@ class Node:
     def serve_step(self, client: str, launch: int, step: int) -> StoredStep | None:
         return self.journal.steps.get((launch, step))
 
-    def serve_state(self, head: Head) -> State | None:
+    def serve_state(self, head: CertifiedHead) -> State | None:
         return self.journal.state_at(head)
 
-    def fetch_state(self, head: Head) -> State | None:
+    def fetch_state(self, head: CertifiedHead) -> State | None:
         """Return the state at the head, from this node's journal or from any other's."""
         state = self.journal.state_at(head)
         for node in self.world.reachable_from(self.name):

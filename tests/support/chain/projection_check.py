@@ -5,7 +5,7 @@ from __future__ import annotations
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, RoundSummary, projection_of
-from hydra_node.protocol.campaigns.queue import reveal_deadline
+from hydra_node.protocol.campaigns.budget_queue import reveal_deadline
 
 
 def assert_projection_matches_contracts(client: ChainClient) -> None:

@@ -15,7 +15,7 @@ from hydra_node.compute.inputs import open_samples
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.head import Certification, Head
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.runner import stretches
 from hydra_node.runner.checkpoints import KeptCheckpoints
@@ -62,7 +62,7 @@ class ScriptedJob:
             cid = str(ipfs.add(encode_segment(steps)))
             certificate = Certificate(swarm.state.step, record.digest(steps[-1].record), swarm.state.digest(), cid)
             certifications.append(Certification(1, first, certificate, 1))
-        head = Head(certifications=tuple(certifications))
+        head = CertifiedHead(certifications=tuple(certifications))
         wallets = {peer: wallet_of(peer) for peer in swarm.peers}
         certified = CertifiedJob(1, program.spec, swarm.model, samples, head, wallets, {1: SWARM}, ipfs)
         return cls(certified, kept, SavedProgress(folder / "saved"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.job import (
+from hydra_node.protocol.jobs.job_files import (
     TrainingJob,
     load_spec,
     pin_inputs,

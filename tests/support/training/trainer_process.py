@@ -21,7 +21,7 @@ from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs import pace
+from hydra_node.protocol.jobs import certification_timing
 from hydra_node.roles.trainer import agent, session
 from hydra_node.roles.trainer.agent import Trainer
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -51,7 +51,7 @@ class SlowWorkload(TrainingWorkload):
 async def main(options: dict[str, Any]) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # type: ignore[union-attr]  # there is one
     folder = Path(options["folder"])
-    pace.MAX_SEGMENT_STEPS = options.get("max_segment_steps", pace.MAX_SEGMENT_STEPS)
+    certification_timing.MAX_SEGMENT_STEPS = options.get("max_segment_steps", certification_timing.MAX_SEGMENT_STEPS)
     wallet = Wallet.from_key(dev_accounts(DEV_MNEMONIC, options["account"] + 1)[options["account"]].key)
     client = connect(options["rpc"], Path(options["deployment"]), wallet, folder)
     trainer = TrainerOptions(

@@ -28,7 +28,7 @@ from hydra_node.devnet import chains
 from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.segments import fetch_segment
 from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
@@ -218,11 +218,11 @@ class World:
         self.trainers.append(trainer)
         return trainer
 
-    def head(self, job: int) -> Head:
+    def head(self, job: int) -> CertifiedHead:
         """Read a job's head from the chain (blocking)."""
         history = self.client(0).history
         history.refresh()
-        return head_of(history, job)
+        return certified_head_of(history, job)
 
     def certified_records(self, job: int) -> list[StepRecord]:
         """Fetch the records of all certified steps (blocking). A validator must be running."""

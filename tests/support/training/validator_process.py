@@ -15,7 +15,7 @@ from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs import pace
+from hydra_node.protocol.jobs import certification_timing
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
@@ -29,7 +29,7 @@ def report(event: Event) -> None:
 async def main(options: dict[str, Any]) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # type: ignore[union-attr]  # there is one
     folder = Path(options["folder"])
-    pace.MAX_SEGMENT_STEPS = options.get("max_segment_steps", pace.MAX_SEGMENT_STEPS)
+    certification_timing.MAX_SEGMENT_STEPS = options.get("max_segment_steps", certification_timing.MAX_SEGMENT_STEPS)
     wallet = Wallet.from_key(dev_accounts(DEV_MNEMONIC, options["account"] + 1)[options["account"]].key)
     client = connect(options["rpc"], Path(options["deployment"]), wallet, folder)
     agent = validator_class(options["adversary"]) if options.get("adversary") else JobAgent

@@ -29,10 +29,10 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol import settlements
 from hydra_node.protocol.claims import claim_everything
-from hydra_node.protocol.jobs import pace, registration
-from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.job import TrainingJob
-from hydra_node.protocol.jobs.rendezvous import discover_peers
+from hydra_node.protocol.jobs import certification_timing, registration
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
+from hydra_node.protocol.jobs.job_files import TrainingJob
+from hydra_node.protocol.jobs.peer_discovery import discover_peers
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.roles.trainer.agent import BannedError, train
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -97,8 +97,8 @@ class AuditedJob:
     _clients: dict[str, ChainClient] = field(default_factory=dict)
 
     @property
-    def head(self) -> Head:
-        return head_of(self.sponsor.history, self.job.job_id)
+    def head(self) -> CertifiedHead:
+        return certified_head_of(self.sponsor.history, self.job.job_id)
 
     def client(self, name: str) -> ChainClient:
         if name not in self._clients:
@@ -246,8 +246,8 @@ async def audited_job(
     # Agents block these threads while they wait for their storage nodes, which need such threads too.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(8 * len(names)))
     async with contextlib.AsyncExitStack() as stack:
-        clock = pace.DEVNET_CLOCK._replace(min_stall_seconds=stall_seconds)
-        stack.enter_context(mock.patch.object(pace, "DEVNET_CLOCK", clock))
+        clock = certification_timing.DEVNET_TIMING._replace(min_stall_seconds=stall_seconds)
+        stack.enter_context(mock.patch.object(certification_timing, "DEVNET_TIMING", clock))
         stack.enter_context(mock.patch("hydra_node.roles.trainer.session.Collective", cheating_collective))
         host = await stack.enter_async_context(Host.start(world.folder / "host"))
         for name, seat in seats.items():

@@ -10,7 +10,7 @@ from hydra_node.chain.bindings.events import Restarted
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import registration
-from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs.job_files import swarm_id
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, protocol_of, serve_journal
 from tests.support.validator.audited_job import STAKE, AuditedJob

@@ -4,14 +4,14 @@ from dataclasses import replace
 from typing import Any
 
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.protocol.jobs.pace import Clock
+from hydra_node.protocol.jobs.certification_timing import CommitteeTiming
 from hydra_validator.audit.backlog import Backlog, Sampling
 from hydra_validator.audit.certifier import Certifier
 from hydra_validator.audit.timing import AuditTiming
 from tests.support.training.digits import digits_spec
 
 STEPS = BATCH = 100
-CLOCK = Clock(certify_seconds=20, min_stall_seconds=60, accuse_seconds=2, link_speed=1e12)
+CLOCK = CommitteeTiming(certify_seconds=20, min_stall_seconds=60, accuse_seconds=2, link_speed=1e12)
 
 
 def timing_of(audit_rate: float = 0.05, stake: int = 10**6, **changes: Any) -> AuditTiming:

@@ -19,7 +19,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
+from hydra_node.protocol.jobs.job_files import TrainingJob, swarm_id
 from hydra_node.protocol.jobs.registration import sign_binding
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment
 from hydra_node.runner import accusations

@@ -6,7 +6,7 @@ import numpy as np
 from PIL import Image
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.items import array_view, make_item, text_view

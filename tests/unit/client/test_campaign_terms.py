@@ -11,7 +11,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.terms import default_bond
 from hydra_node.roles.sponsor.campaigns.create import needs_invitations, quote_campaign, seconds_until_pay
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest

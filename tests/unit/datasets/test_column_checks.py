@@ -11,9 +11,9 @@ from harness.lots import to_items
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_columns
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.roles.sponsor.jobs import training_data
 from hydra_validator.scoring.encoders.texts import TextEncoder
 from tests.support.ipfs.datasets import Memory, create, named_values
@@ -309,7 +309,7 @@ def test_a_campaign_collects_system_prompts(tmp_path):
         items = to_items(table, view.columns)
     # Otherwise a copy would pass for new with another system prompt.
     assert "Be brief." not in view.prompt_and_reply(items[0])[0]
-    pairs = TextEncoder.fit(view, Models(), items, seed=0).pairs
+    pairs = TextEncoder.fit(view, ScoringModels(), items, seed=0).pairs
     assert ("the", "bus") in pairs and ("be", "brief") not in pairs
     assert len(items) == ROWS and view.system_prompts(items[0]) == {"Be brief."}
     assert view.text(items[0]).startswith("the bus")

@@ -13,7 +13,7 @@ from hydra_node.datasets import audio, importing
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from tests.support.ipfs.datasets import Memory, create, named_values, picture, write_files
 from tests.support.recordings import recording, tone
 

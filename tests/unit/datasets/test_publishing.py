@@ -18,7 +18,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.datasets.splitting import split_dataset
-from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.roles.sponsor.jobs.training_data import gather
 from tests.support.ipfs.datasets import Memory, create
 

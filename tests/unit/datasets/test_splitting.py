@@ -15,7 +15,7 @@ from hydra_node.datasets.splitting import (
     split_dataset,
     split_for_publishing,
 )
-from hydra_node.protocol.campaigns.assignment import ANSWERED, ReaderPlace, most_needed
+from hydra_node.protocol.campaigns.prompt_assignment import ANSWERED, PromptAssignment, most_needed_prompts
 from tests.support.ipfs.datasets import Memory, create, write_files
 
 SPEECH = (Column("audio", "audio"), Column("text", "text", "completion"), Column("client_id", "text", "unused"))
@@ -108,7 +108,9 @@ def read_in_a_campaign(people: int, sentences: int, clips: int, absent: Collecti
         for person in set(range(people)).difference(absent):
             counts = (2 * has_read.sum(axis=0)).clip(max=ANSWERED - 1)
             own = np.where(has_read[person], ANSWERED, counts).astype(np.uint8).tobytes()
-            has_read[person, most_needed(own, ReaderPlace.of_invitation(person, people), 5, (), test_indices)] = True
+            has_read[
+                person, most_needed_prompts(own, PromptAssignment.of_invitation(person, people), 5, (), test_indices)
+            ] = True
     return np.argwhere(has_read)
 
 

@@ -27,7 +27,7 @@ from hydra_node.gateway.data.budget import DAY_SECONDS, Cost, RelayRefusedError
 from hydra_node.gateway.data.rationing import RationedRelayer
 from hydra_node.gateway.data.relayer import REVISITED_PER_TICK, Relayed
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.protocol.campaigns.queue import expire_overdue
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.roles.contributor.submit import reveal_due
 from tests.support.events import FakeHistory

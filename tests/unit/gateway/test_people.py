@@ -22,8 +22,8 @@ from hydra_node.gateway.people.book import PersonBook, PersonState
 from hydra_node.gateway.people.relayer import PeopleRelayer, largest_share
 from hydra_node.gateway.people.routes import PeopleDataApi
 from hydra_node.gateway.server import Gateway
+from hydra_node.protocol.campaigns.budget_queue import IntakeTotals
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.queue import IntakeTotals
 from hydra_node.web import server as web_server
 from tests.support.items import array_view, raw_item
 

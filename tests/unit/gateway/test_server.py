@@ -34,7 +34,7 @@ from hydra_node.gateway.data import campaigns, relayer, routes, uploads
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p import tasks
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.web import server as web_server
 from tests.support.items import array_view, raw_item, text_view
 

@@ -10,7 +10,7 @@ from hydra_node.chain.bindings.events import CampaignOpened, Committed, JobUpdat
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.protocol import claims
-from hydra_node.protocol.claims import Rewards
+from hydra_node.protocol.claims import RewardAmounts
 from tests.support.events import FakeHistory
 
 ME = "0x" + "1" * 40
@@ -36,8 +36,8 @@ async def test_readable_jobs_are_claimed_and_others_reported(monkeypatch: pytest
         escrow=SimpleNamespace(claimed=lambda _job, _account: 30),
     )
     ipfs: Any = None
-    assert await claims.claim_everything(client, ipfs) == Rewards({4: 10}, (1,))
-    assert await claims.claimable(client, ipfs, ME, dict.fromkeys((1, 2, 3, 4), "cid")) == Rewards({4: 10}, (1,))
+    assert await claims.claim_everything(client, ipfs) == RewardAmounts({4: 10}, (1,))
+    assert await claims.claimable(client, ipfs, ME, dict.fromkeys((1, 2, 3, 4), "cid")) == RewardAmounts({4: 10}, (1,))
 
 
 def test_a_bond_of_nothing_takes_no_transaction() -> None:

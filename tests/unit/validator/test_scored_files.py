@@ -17,9 +17,9 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.coverage import describe_groups
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import WantedGroup, parse_wants
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns, nonblank_items
+from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, parse_wants
 from hydra_node.roles.contributor.workflow import warn_of_languages
 from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
 from hydra_node.roles.sponsor.campaigns.reference import note_duplicates, note_unchecked
@@ -37,7 +37,7 @@ class Campaign(NamedTuple):
 
     def read(self, path: Path) -> tuple[items.Item, ...]:
         with open_table(path, ReadOptions(), print) as table:
-            return tuple(item for _, item in complete_items(table, self.view))
+            return tuple(item for _, item in nonblank_items(table, self.view))
 
     def score(self, *paths: Path) -> CampaignScore:
         lots = [RevealedSubmission(number, str(path), self.read(path)) for number, path in enumerate(paths)]

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from hydra_node.protocol.jobs.head import Head
+from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from hydra_validator.audit import certifier
 from hydra_validator.audit.certifier import Certifier
 from tests.simulators.allreduce.simulator import InvariantViolationError
@@ -81,7 +81,7 @@ def test_a_trainer_stops_working_for_a_branch_that_was_not_certified() -> None:
 
 
 def works_on_certified_steps(patch: pytest.MonkeyPatch) -> JobSchedule:
-    patch.setattr(Head, "is_due", lambda head, step, segment_steps: step < head.step_limit(segment_steps))
+    patch.setattr(CertifiedHead, "is_due", lambda head, step, segment_steps: step < head.step_limit(segment_steps))
     return job_on_a_rival_branch()
 
 

@@ -32,7 +32,7 @@ from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs import deterrence, estimate, pace
+from hydra_node.protocol.jobs import certification_timing, deterrence, estimate
 from hydra_validator.audit.timing import AuditTiming
 
 
@@ -81,7 +81,7 @@ class Sampling:
     def expected_samples(self, work: StepWork) -> float:
         """Return how many samples `draw` selects in expectation. This reveals nothing about the secret."""
         deterring = sum(samples * self._contribution_rate(samples) for samples in work.samples.values())
-        step_rate = deterrence.covered_steps(self.spec, self.tickets_share) / self.spec.steps
+        step_rate = deterrence.expected_replayed_steps(self.spec, self.tickets_share) / self.spec.steps
         return deterring + step_rate * sum(work.samples.values())
 
     def rank(self, record: bytes) -> float:
@@ -96,7 +96,7 @@ class Sampling:
     def _is_covered(self, work: StepWork) -> bool:
         """Draw one step of the job for certain, and each of the others independently."""
         steps = self.spec.steps
-        covered = deterrence.covered_steps(self.spec, self.tickets_share)
+        covered = deterrence.expected_replayed_steps(self.spec, self.tickets_share)
         if not covered:
             return False
         if work.step == int(steps * self._uniform(b"certain step")):
@@ -141,7 +141,7 @@ class Backlog:
         self.sampling = sampling
         self.replays: list[Replay] = []
         self.is_judging = False
-        self.is_best_effort = pace.is_best_effort(sampling.spec, timing.clock)
+        self.is_best_effort = certification_timing.is_best_effort(sampling.spec, timing.clock)
         self._candidate: Replay | None = None
         self._timing = timing
         self._replays_first = sampling.spec.audit_rate == 1

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from hydra_node.allreduce.options import MAX_FIRST_VIEW
 from hydra_node.chain.bindings.structs import Launch
-from hydra_node.protocol.jobs.head import Head, Restart
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, Restart
 from hydra_validator.audit.backlog import Backlog, StepWork
 from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, AuditTiming
 
@@ -66,7 +66,7 @@ class Certifier:
     """
 
     def __init__(self, timing: AuditTiming, backlog: Backlog, now: float) -> None:
-        self.head = Head()
+        self.head = CertifiedHead()
         self.is_checking = False
         self.is_closing = False
         self.timing = timing
@@ -85,7 +85,7 @@ class Certifier:
 
     # observations
 
-    def on_head(self, head: Head, now: float) -> None:
+    def on_head(self, head: CertifiedHead, now: float) -> None:
         """Update this member's view with the latest head on chain."""
         if head.link == self.head.link:
             return
@@ -261,7 +261,7 @@ class Certifier:
 
 
 def choose_roster(
-    head: Head, seated: Mapping[str, int], online: Collection[str], culprits: list[str], segment_steps: int
+    head: CertifiedHead, seated: Mapping[str, int], online: Collection[str], culprits: list[str], segment_steps: int
 ) -> tuple[list[str], int]:
     """Choose who begins the next launch.
 

@@ -14,7 +14,7 @@ from hydra_node.compute.data.sampler_state import SamplerState
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import norm
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignatureVerifier, SignedStep, check_signed
 from hydra_node.runner.replay import Offense, false_sample_counts, sampler_after
 
 EMPTY_STEPS = 8  # the empty steps that a job may have beyond half of its steps
@@ -122,7 +122,7 @@ class Follower:
 
     def _open_log(self, proof: Sequence[Entry]) -> Log:
         try:
-            return Log.from_proof(self._swarm, Verifier(), 0, proof, self._roster)
+            return Log.from_proof(self._swarm, SignatureVerifier(), 0, proof, self._roster)
         except CollectiveError as error:
             raise InvalidStepError(f"the views are not those of this launch: {error.what}") from error
 

@@ -19,10 +19,10 @@ from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import pace, registration
+from hydra_node.protocol.jobs import certification_timing, registration
 from hydra_node.protocol.jobs.accusation_outcome import convictions
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.estimate import audit_seconds, check_ceilings, validator_disk_bytes
-from hydra_node.protocol.jobs.head import head_of
 from hydra_node.runner.accusations import Judgment
 from hydra_node.system import filesystem
 from hydra_node.system.sandbox.process import CouldNotCheckError
@@ -49,7 +49,7 @@ class TrainingJudge(Judge):
         super().__init__(services, job_id)
         self._watch = services.watch
         self._client = services.watch.client
-        self._clock = pace.clock_of(self._client.deployment.chain_id)
+        self._clock = certification_timing.committee_timing(self._client.deployment.chain_id)
         self._bench: Workbench | None = None
         self._report = partial(services.report_job, job_id)
         self._round: TrainingRound | None = None
@@ -109,7 +109,7 @@ class TrainingJudge(Judge):
         kept = 0
         while True:
             with contextlib.suppress(ContentNotFoundError):  # it is tried again, and a round reports its absence
-                for certification in head_of(self._client.history, self.job_id).certifications[kept:]:
+                for certification in certified_head_of(self._client.history, self.job_id).certifications[kept:]:
                     await bench.segment(certification)
                     kept += 1
             await self._watch.next_update()
@@ -122,7 +122,7 @@ class TrainingJudge(Judge):
     async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
         round_ = await self._round_of(opened)
         await race(round_.gather(), self._watch.until_time(deadline))
-        if opened.closing and pace.is_best_effort((await self._load()).spec, self._clock):
+        if opened.closing and certification_timing.is_best_effort((await self._load()).spec, self._clock):
             await race(self._watch.until(self.has_finished), self._watch.until_time(deadline))
             return round_.holdings(await round_.count_replayed()).encode()
         return round_.holdings().encode()

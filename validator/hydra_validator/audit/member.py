@@ -22,8 +22,8 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.protocol.access import may_read_rows
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Certification, Head, head_of
-from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS, Certification, CertifiedHead, certified_head_of
+from hydra_node.protocol.jobs.job_files import swarm_id
 from hydra_node.protocol.jobs.registration import JoinedTrainers, committee_peers, enrollment_of, seconds_left
 from hydra_node.protocol.jobs.seats import candidates
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
@@ -60,7 +60,7 @@ class MissedSteps:
         step: The number of certified steps from which it has drawn. The journal must keep the state there in reach.
     """
 
-    def __init__(self, bench: Workbench, backlog: Backlog, replayer: Replayer, head: Head) -> None:
+    def __init__(self, bench: Workbench, backlog: Backlog, replayer: Replayer, head: CertifiedHead) -> None:
         self.step = head.step
         self._state = head.state
         self._bench = bench
@@ -72,13 +72,13 @@ class MissedSteps:
         """Note that the member has drawn from the zero-based `step`, which may yet turn out to be a rival one."""
         self._followed[step + 1] = record
 
-    def on_head(self, head: Head) -> None:
+    def on_head(self, head: CertifiedHead) -> None:
         for certification in self._later(head):
             certificate = certification.certificate
             if self._followed.get(certificate.step) == certificate.record:
                 self._move_to(certificate.step, certificate.state)
 
-    async def draw_up_to(self, head: Head) -> None:
+    async def draw_up_to(self, head: CertifiedHead) -> None:
         """Fetch and draw from the missed steps, as far as anybody still has them."""
         bench = self._bench
         self.on_head(head)
@@ -127,7 +127,7 @@ class MissedSteps:
                     return
         raise UnavailableError(f"no peer has step {work.step:,} any more")
 
-    def _later(self, head: Head) -> list[Certification]:
+    def _later(self, head: CertifiedHead) -> list[Certification]:
         return [each for each in head.certifications if each.first_step >= self.step]
 
     def _move_to(self, step: int, state: bytes) -> None:
@@ -148,7 +148,7 @@ class _Position:
         rereads_journal: Whether this member's own journal may still hold the next step.
     """
 
-    origin: Head
+    origin: CertifiedHead
     step: int
     needs_previous: bool
     views: int = 0
@@ -169,7 +169,7 @@ class CommitteeMember:
         self._backlog = Backlog(sampling, timing)
         self._certifier = Certifier(timing, self._backlog, time.monotonic())
         self._replayer = Replayer(bench, self._backlog, self._certifier.on_convicted)
-        self._missed = MissedSteps(bench, self._backlog, self._replayer, head_of(self._history, self._job_id))
+        self._missed = MissedSteps(bench, self._backlog, self._replayer, certified_head_of(self._history, self._job_id))
         self._seats = SeatAllocator(timing, time.monotonic())
         self._mover = HeadMover(bench, self._certifier, self._seats)
         self._candidates: dict[str, str] = {}
@@ -182,7 +182,7 @@ class CommitteeMember:
     @property
     def has_finished(self) -> bool:
         """Whether this member has drawn from every step that it can get, and has replayed what it drew."""
-        has_followed = self._missed.step >= head_of(self._history, self._job_id).step
+        has_followed = self._missed.step >= certified_head_of(self._history, self._job_id).step
         return has_followed and self._replayer.is_idle
 
     @property
@@ -378,11 +378,11 @@ class CommitteeMember:
 
     def _needed_states(self) -> tuple[int, list[int]]:
         """Return the earliest step that the journal must reach, and the checkpoint of the latest round, if any."""
-        floor = min(self._missed.step, head_of(self._history, self._job_id, final=True).step)
+        floor = min(self._missed.step, certified_head_of(self._history, self._job_id, final=True).step)
         rounds = self._watch.find(RoundOpened, job_id=self._job_id)
         if not rounds:
             return floor, []
-        step = head_of(self._history, self._job_id, before=rounds[-1]).step
+        step = certified_head_of(self._history, self._job_id, before=rounds[-1]).step
         is_settled = self._watch.find(RoundSettled, job_id=self._job_id, round=rounds[-1].round)
         if not is_settled and step not in self._bench.journal.states():
             floor = min(floor, step)
@@ -443,7 +443,7 @@ class CommitteeMember:
 
     def _observe(self) -> None:
         # The head comes first. If a seating arrives in between, the link is the outdated part, and no move can use it.
-        self._mover.on_head(head_of(self._history, self._job_id))
+        self._mover.on_head(certified_head_of(self._history, self._job_id))
         self._enrollment = enrollment_of(self._client, self._job_id)
         self._candidates = candidates(self._history, self._enrollment, self._certifier.timing.terms.stake)
         self._certifier.is_closing = not seconds_left(job_state(self._history, self._job_id), self._watch.now)

@@ -20,7 +20,7 @@ from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import in_background
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_evidence
 from hydra_validator.audit.certifier import Certifier
@@ -92,7 +92,7 @@ class HeadMover:
         self._digest = b""  # of the move that `_signatures` are for
         self._signatures: dict[str, bytes] = {}
 
-    def on_head(self, head: Head) -> None:
+    def on_head(self, head: CertifiedHead) -> None:
         """Update this member's next move for the latest head on chain."""
         previous = self._certifier.head
         if head.link == previous.link:
@@ -125,7 +125,7 @@ class HeadMover:
         if move is not None:
             await self._propose(head, prepared, move)
 
-    async def _propose(self, head: Head, prepared: _NextMove, move: Move) -> bool:
+    async def _propose(self, head: CertifiedHead, prepared: _NextMove, move: Move) -> bool:
         """Return whether a move now follows `head`. Members wait their turn, so that usually only one pays the gas."""
         now = time.monotonic()
         if now < prepared.due_at.setdefault(type(move), now + self._turn_seconds(head)):
@@ -192,7 +192,7 @@ class HeadMover:
             drafts[step] = Certificate(step, position.record, position.state, cid)
         return drafts[step]
 
-    def _turn_seconds(self, head: Head) -> float:
+    def _turn_seconds(self, head: CertifiedHead) -> float:
         """Return how long to wait for the members before this one. The order rotates, and no wait causes a stall."""
         members = sorted(self._weights())
         moves = len(head.restarts) + len(head.certifications) + head.seatings
@@ -257,7 +257,7 @@ class HeadMover:
                 self._client.training.restart(self._job_id, move, b"".join(signatures))
         except RevertedError:
             history.refresh()
-            if head_of(history, self._job_id).link == link:
+            if certified_head_of(history, self._job_id).link == link:
                 raise
             return False  # another member was faster
         history.refresh()
@@ -266,7 +266,7 @@ class HeadMover:
     def _digest_of(self, link: bytes, move: Move) -> bytes:
         return move_digest(self._client.deployment, self._job_id, link, move)
 
-    def _announce(self, head: Head, move: Move) -> None:
+    def _announce(self, head: CertifiedHead, move: Move) -> None:
         report = self._bench.report
         if isinstance(move, Certificate):
             text = f"certified {move.step:,} of {self._bench.spec.steps:,} steps"

@@ -14,9 +14,9 @@ from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
-from hydra_node.protocol.jobs.head import Certification, head_of
-from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS
+from hydra_node.protocol.jobs.certification_timing import PARALLEL_SEGMENTS
+from hydra_node.protocol.jobs.certified_head import Certification, certified_head_of
+from hydra_node.protocol.jobs.job_files import swarm_id
 from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.runner.accusations import Judgment
@@ -47,7 +47,7 @@ class TrainingRound:
         client = bench.services.watch.client
         self.opened = opened
         self.previous = previous
-        self.head = head_of(client.history, bench.job_id, before=opened)
+        self.head = certified_head_of(client.history, bench.job_id, before=opened)
         self.certifications = self.head.certifications[previous.segments :]
         self.accusations = open_accusations(client.history, bench.job_id, before=opened)
         self._bench = bench

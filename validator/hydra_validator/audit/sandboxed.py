@@ -31,7 +31,7 @@ from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.piped import PipedClient
 from hydra_node.protocol.jobs import estimate
-from hydra_node.protocol.jobs.job import TrainingJob
+from hydra_node.protocol.jobs.job_files import TrainingJob
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence
 from hydra_node.runner import accusations
 from hydra_node.runner.journal import Journal, checkpoint_interval

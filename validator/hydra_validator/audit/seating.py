@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.chain.bindings.structs import Seating
-from hydra_node.protocol.jobs.head import Head
+from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from hydra_validator.audit.certifier import GATHER_SECONDS
 from hydra_validator.audit.timing import AuditTiming
 
@@ -46,7 +46,7 @@ class SeatView:
         is_closing: Whether trainers must stop, because the job was canceled or nears its deadline.
     """
 
-    head: Head = field(default_factory=Head)
+    head: CertifiedHead = field(default_factory=CertifiedHead)
     seated: Mapping[str, int] = field(default_factory=dict)
     waiting: Sequence[str] = ()
     online: frozenset[str] = frozenset()

@@ -16,10 +16,10 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.protocol import curves
-from hydra_node.protocol.curves import StepMetrics
+from hydra_node.protocol import learning_curve
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, decode_canonical
-from hydra_node.protocol.settlements import Penalty, SettlementDocument, TrainerStatement
+from hydra_node.protocol.learning_curve import StepMetrics
+from hydra_node.protocol.settlements import AccusationVerdict, SettlementDocument, TrainerStatement
 from hydra_node.runner.accusations import Judgment
 from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, MAX_REPORT_BYTES, ProposedResult, VoteInputs, reimburse
 
@@ -76,14 +76,14 @@ def rewards(inputs: RoundInputs) -> dict[str, int]:
     return dict(total)
 
 
-def penalties(judgments: Mapping[int, Judgment], slashed: frozenset[str] = frozenset()) -> list[Penalty]:
+def penalties(judgments: Mapping[int, Judgment], slashed: frozenset[str] = frozenset()) -> list[AccusationVerdict]:
     """Return a result's penalties: each culprit with the first accusation that names it, then each dismissal."""
     accused_by: dict[str, int] = {}
     for number in sorted(judgments):
         for wallet in sorted(judgments[number].culprits.keys() - slashed):
             accused_by.setdefault(wallet, number)
-    convictions = [Penalty(number, wallet) for wallet, number in accused_by.items()]
-    dismissals = [Penalty(number) for number in sorted(judgments) if not judgments[number].culprits]
+    convictions = [AccusationVerdict(number, wallet) for wallet, number in accused_by.items()]
+    dismissals = [AccusationVerdict(number) for number in sorted(judgments) if not judgments[number].culprits]
     return (convictions + dismissals)[:MAX_PENALTIES]
 
 
@@ -102,7 +102,7 @@ def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
         segments=previous.segments + len(inputs.segments),
         model="" if inputs.is_cut_short else inputs.model or previous.model,
         false_steps=tuple(sorted({*previous.false_steps, *inputs.false_steps})[:MAX_FALSE_STEPS]),
-        losses=curves.extend(previous.losses, metrics, inputs.steps),
+        losses=learning_curve.extend(previous.losses, metrics, inputs.steps),
         replayed_steps=inputs.replayed_steps,
     )
     block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))

@@ -6,7 +6,7 @@ from functools import cached_property
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec, vector_format
-from hydra_node.protocol.jobs import estimate, pace
+from hydra_node.protocol.jobs import certification_timing, estimate
 from hydra_node.protocol.jobs.registration import closing_seconds
 
 MAX_STALL_DOUBLINGS = 2
@@ -18,14 +18,14 @@ class AuditTiming:
 
     spec: TrainingSpec
     terms: TrainingTerms
-    clock: pace.Clock
+    clock: certification_timing.CommitteeTiming
     duration: int
     window: int
     samples_per_s: float
 
     @cached_property
     def segment_steps(self) -> int:
-        return pace.segment_steps(self.spec, self.terms)
+        return certification_timing.segment_steps(self.spec, self.terms)
 
     @property
     def longest_delay(self) -> float:
@@ -34,7 +34,7 @@ class AuditTiming:
 
     @property
     def application_seconds(self) -> float:
-        return pace.application_seconds(self.spec, self.clock, self.duration)
+        return certification_timing.application_seconds(self.spec, self.clock, self.duration)
 
     @property
     def patience(self) -> float:

@@ -31,10 +31,10 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.piped import BlockService
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs import deterrence, estimate, pace
+from hydra_node.protocol.jobs import certification_timing, deterrence, estimate
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
-from hydra_node.protocol.jobs.head import Certification, Head
-from hydra_node.protocol.jobs.job import load_spec, pin_inputs, swarm_id
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead
+from hydra_node.protocol.jobs.job_files import load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
 from hydra_node.runner import accusations, disk
@@ -109,7 +109,7 @@ async def assess(bench: "Workbench", thread: Executor) -> float:
             await services.host.exchange.require_possession(state.sponsor, Cid.parse(cid))
         if spec.steps * spec.global_batch * terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
-        deterrence.check(spec, terms, services.watch.client.currency)
+        deterrence.check_stake(spec, terms, services.watch.client.currency)
 
         async with workers.trial():
             memory = _DECODED_SIZE * min(size, PROGRAM_EXTRA_BYTES)
@@ -125,7 +125,7 @@ async def assess(bench: "Workbench", thread: Executor) -> float:
             subject = f"the model and the samples of job {job_id}"
             samples_per_s, worst_step_seconds = await workers.run(subject, rehearsal, limits, bench.grant)
 
-    clock = pace.clock_of(services.watch.client.deployment.chain_id)
+    clock = certification_timing.committee_timing(services.watch.client.deployment.chain_id)
     needed = estimate.shortest_window(spec, samples_per_s, size, clock)
     if state.window < needed:
         raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
@@ -232,7 +232,7 @@ class Workbench:
         """Run a call that waits for the block store or for peers."""
         return await asyncio.get_running_loop().run_in_executor(self._transfers, work)
 
-    async def download_state(self, head: Head, is_wanted: Callable[[], bool] = lambda: True) -> bool:
+    async def download_state(self, head: CertifiedHead, is_wanted: Callable[[], bool] = lambda: True) -> bool:
         """Ask peers for the state at `head` for as long as it `is_wanted`. Return whether the journal now has it."""
 
         async def save(peer: str, copy: Journal) -> bool:

@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from hydra_node.chain.database import open_database
-from hydra_node.protocol.campaigns.checks import CheckedSubmission
+from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission
 from hydra_node.session.recovery import Cause, cause_of
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.sandbox.process import CouldNotCheckError

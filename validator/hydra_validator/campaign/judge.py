@@ -20,10 +20,10 @@ from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, Malfor
 from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.campaigns.assignment import serve_counts
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
+from hydra_node.protocol.campaigns.prompt_assignment import serve_answer_counts
 from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.terms import InvalidTermsError
@@ -179,7 +179,7 @@ class CampaignJudge(Judge):
         payloads = campaign.payloads
         self.services.custody.campaigns[self.job_id] = payloads.holds
         posted = await campaign.scoring.prompt_digests()
-        with serve_counts(self._host, self.job_id, posted, lambda: payloads.answers(self._reveals())):
+        with serve_answer_counts(self._host, self.job_id, posted, lambda: payloads.answers(self._reveals())):
             while True:
                 reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()))
                 # Transfers resume, so restarting them keeps a slow one from delaying later reveals.

@@ -22,9 +22,9 @@ from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.assignment import Answers
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompt_assignment import Answers
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.system.sandbox.confinement import Grant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError

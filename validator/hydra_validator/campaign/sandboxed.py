@@ -18,16 +18,16 @@ from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.piped import BlockService, PipedClient
-from hydra_node.protocol.campaigns.abstention import is_too_small
+from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
-from hydra_node.protocol.campaigns.checks import CheckedItem, CheckedSubmission
-from hydra_node.protocol.campaigns.coverage import distinct
+from hydra_node.protocol.campaigns.clip_quality import ClipMeasures
+from hydra_node.protocol.campaigns.coverage import distinct_items
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
-from hydra_node.protocol.campaigns.quality import ClipMeasures
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
+from hydra_node.protocol.campaigns.unchecked_cases import is_reference_too_small
+from hydra_node.protocol.scoring_models.catalog import ScoringModels, require_trusted
 from hydra_node.system.sandbox.confinement import Grant
 from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
 from hydra_validator.committee.workers import LIBRARY_BYTES, Workers
@@ -283,12 +283,12 @@ def rehearse(policy: CampaignPolicy) -> float:
         reference = load_reference(ipfs, policy)
         prompts = load_prompts(ipfs, policy)
     check_reference(reference, policy.view, has_prompts=prompts is not None)
-    seconds = 0.0 if is_too_small(policy.view, reference) else models.time_item(policy.view.text_bytes)
+    seconds = 0.0 if is_reference_too_small(policy.view, reference) else models.time_item(policy.view.text_bytes)
     trial = RevealedSubmission(0, "", reference[-_TRIAL_ITEMS:])
     if prompts:  # the reference need not answer any posted prompt
         prompts = Prompts.of(prompts.view, prompts.names, trial.items)
     # A reference may begin with many equal rows.
-    known = distinct(policy.view, reference)[:_TRIAL_ITEMS]
+    known = distinct_items(policy.view, reference)[:_TRIAL_ITEMS]
     rules = {"models": models, "wants": policy.wants, "languages": policy.languages, "prompts": prompts}
     score_campaign(known, [trial], policy.view, seed=0, **rules)
     return seconds
@@ -371,7 +371,7 @@ def _scorer_options(
     """Return the arguments of `fit_scorer` that a policy determines."""
     return {
         # A scorer that cannot learn from its reference runs no model, and then need not even import torch.
-        "models": NO_MODELS if is_too_small(policy.view, reference) else load_models(ipfs, policy),
+        "models": NO_MODELS if is_reference_too_small(policy.view, reference) else load_models(ipfs, policy),
         "wants": policy.wants,
         "languages": policy.languages,
         "prompts": load_prompts(ipfs, policy),
@@ -398,12 +398,12 @@ def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
     return prompts
 
 
-def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> Models:
+def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> ScoringModels:
     """Build a policy's models, if they are trusted. Blocks while it fetches their files.
 
     Raises StorageError or UnsupportedModelError.
     """
-    return Models.load(_read_models(ipfs, policy), policy.view.modality)
+    return ScoringModels.load(_read_models(ipfs, policy), policy.view.modality)
 
 
 def _read_models(ipfs: IpfsClient, policy: CampaignPolicy) -> dict[str, dict[str, bytes]]:

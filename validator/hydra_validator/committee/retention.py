@@ -25,7 +25,7 @@ from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.access import possession_tag
 from hydra_node.protocol.claims import final_result
-from hydra_node.protocol.jobs.job import NoModelError, pin_model, pin_result
+from hydra_node.protocol.jobs.job_files import NoModelError, pin_model, pin_result
 from hydra_node.system import filesystem
 from hydra_validator.committee.agenda import Agenda
 from hydra_validator.committee.judge import Services, UnsuitableJobError

@@ -20,7 +20,7 @@ import numpy as np
 
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_validator.scoring.evidence import percentile, rate, select_junk
 from hydra_validator.scoring.linalg import invert, multiply
 from hydra_validator.scoring.neighbors import squared_distances, typical_distance

@@ -10,7 +10,7 @@ rounding never decides whether an item is bought.
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
+from hydra_node.protocol.campaigns.unchecked_cases import UNCHECKED_PERCENT
 from hydra_validator.scoring.rule import ORDINARY
 
 

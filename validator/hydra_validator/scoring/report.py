@@ -24,7 +24,7 @@ from hydra_node.protocol.campaigns.scores import (
     Scores,
     WeiText,
 )
-from hydra_node.protocol.campaigns.wants import MAX_EXTRA_PERCENT
+from hydra_node.protocol.campaigns.wanted_groups import MAX_EXTRA_PERCENT
 from hydra_node.system.schema import Document
 from hydra_validator.scoring.pay import Claim, InvitedPlace, Purchase, divide
 from hydra_validator.scoring.rule import BUCKETS, NAME, ORDINARY, OVER_BUDGET, REASONS

@@ -14,14 +14,14 @@ import numpy as np
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order, is_too_small
-from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct
+from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct_items
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
 from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.unchecked_cases import UncheckedCases, is_reference_too_small, sorted_by_digest
+from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, find_groups
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.answers import AnsweredPrompts, Authorship
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import MALFORMED
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 EMPTY = "empty"
 MAX_REFERENCE = 100_000
-NO_MODELS = Models()
+NO_MODELS = ScoringModels()
 
 
 class InvalidReferenceError(HydraError):
@@ -125,7 +125,7 @@ def fit_scorer(
     view: RowView,
     *,
     seed: int,
-    models: Models = NO_MODELS,
+    models: ScoringModels = NO_MODELS,
     wants: Sequence[WantedGroup] = (),
     languages: Sequence[str] = (),
     prompts: Prompts | None = None,
@@ -153,15 +153,15 @@ def fit_scorer(
     from hydra_validator.scoring.unread import UnreadScorer
 
     check_reference(reference, view, has_prompts=prompts is not None)
-    known = in_random_order(view, reference)
+    known = sorted_by_digest(view, reference)
     authorship = Authorship.of(prompts)
     store = FeatureStore(cache)
     scorer: Scorer | UnreadScorer
-    if is_too_small(view, known):
+    if is_reference_too_small(view, known):
         scorer = UnreadScorer.fit(view, authorship, known, store)
     else:
         encoder = fit_encoder(view, models, known, seed)
-        abstention = Abstention.of(view, reference, languages)
+        abstention = UncheckedCases.of(view, reference, languages)
         scorer = Scorer.fit(reference, encoder, abstention, authorship, seed=seed, store=store)
     return CampaignScorer(view, scorer, store, Tally(view, wants), AnsweredPrompts(prompts) if prompts else None)
 
@@ -206,7 +206,7 @@ def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool =
     for place, item in enumerate(items):
         if not view.is_well_formed(item):
             raise InvalidReferenceError(f"item {place} of the reference set is malformed or blank", remedy=remedy)
-    count = len(distinct(view, items))
+    count = len(distinct_items(view, items))
     least = 0 if has_prompts else MIN_REFERENCE
     if count < least or len(items) > MAX_REFERENCE:
         raise InvalidReferenceError(

@@ -14,9 +14,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.abstention import OTHER_TRANSCRIPT, Abstention, in_random_order
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE, identify
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.unchecked_cases import OTHER_TRANSCRIPT, UncheckedCases, sorted_by_digest
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, TopicBoundary
 from hydra_validator.scoring.answers import Authorship
@@ -58,7 +58,7 @@ class Scorer:
     encoder: Encoder
     authorship: Authorship
     seed: int
-    abstention: Abstention
+    abstention: UncheckedCases
     unreadable_languages: list[str]
     sample: Rows
     seen: set[bytes]
@@ -76,14 +76,14 @@ class Scorer:
         cls,
         whole_reference: Sequence[Item],
         encoder: Encoder,
-        abstention: Abstention,
+        abstention: UncheckedCases,
         authorship: Authorship,
         *,
         seed: int,
         store: FeatureStore,
     ) -> Self:
         """Fit on a reference set, with its repeats. The `seed` is unknown to contributors."""
-        items = in_random_order(encoder.view, whole_reference)
+        items = sorted_by_digest(encoder.view, whole_reference)
         reference = store.rows(items, encoder.encode)
         topic: TopicBoundary | TableTopic
         if isinstance(encoder, TableEncoder):
@@ -181,7 +181,7 @@ class Scorer:
         need = self.need.measure(rows) if is_invited else np.zeros(len(rows))
         buckets = rule.buckets(need, novelty, verdict.retained)
         buckets[labels == LabelVerdict.IMPLAUSIBLE] = 1
-        unchecked |= np.array([self.abstention.is_partly_unread(self.view, item) for item in items])
+        unchecked |= np.array([self.abstention.has_unchecked_part(self.view, item) for item in items])
         buckets = rule.share_with_repeats(np.where(is_new, buckets, 0), accepted & ~is_new)
         return ScoredItems(buckets, reasons, unchecked & accepted, anomaly, novelty)
 
@@ -266,7 +266,7 @@ def _fit_repeats(reference: Sequence[Item], items: Sequence[Item], rows: Rows, e
     return Repeats.fit([(key_of[view.content(item)], view.label(item)) for item in reference], match_chance)
 
 
-def _in_context(encoder: Encoder, rows: Rows, items: Sequence[Item], abstention: Abstention) -> Rows:
+def _in_context(encoder: Encoder, rows: Rows, items: Sequence[Item], abstention: UncheckedCases) -> Rows:
     """Add what cannot be cached with a row, since it depends on the seed or on the rest of the submission."""
     if isinstance(encoder, TextEncoder):
         rows = encoder.add_fluency(rows, items)

@@ -12,8 +12,8 @@ from typing import Self
 import numpy as np
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.copies.duplicates import DuplicateIndex
@@ -42,13 +42,13 @@ class UnreadScorer:
         """Remember a reference, which may be empty."""
         recordings = None
         if view.modality == "audio" and authorship is Authorship.CONTRIBUTOR:
-            recordings = DuplicateIndex.of_recordings(SpeechEncoder(view, Models(), {}).encode(reference), store)
+            recordings = DuplicateIndex.of_recordings(SpeechEncoder(view, ScoringModels(), {}).encode(reference), store)
         return cls(view, authorship, set(map(view.content_digest, reference)), recordings)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Return rows without features, unless they are recordings."""
         if self.recordings:
-            return SpeechEncoder(self.view, Models(), {}).encode(items)
+            return SpeechEncoder(self.view, ScoringModels(), {}).encode(items)
         nothing = np.zeros((len(items), 0), np.int8)
         return Rows.of(self.view.labels(items), nothing, nothing, [None] * len(items))
 

@@ -27,7 +27,7 @@ from hydra_node.gateway.people.book import Person
 from hydra_node.gateway.visitor import Visitor
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
-from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.protocol.jobs.job_files import StoredJob
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.web.server import client_key
 

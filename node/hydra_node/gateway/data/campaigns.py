@@ -19,11 +19,11 @@ from hydra_node.datasets import items
 from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.data.relayer import Relayer
-from hydra_node.protocol.campaigns.assignment import ReaderPlace, most_needed
+from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, most_needed_prompts
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.queue import intake_of
 
 MAX_WORKERS = 2
 STALL_SECONDS = 60.0
@@ -72,7 +72,7 @@ class CampaignApi(ABC):
         """Return the account whose submissions a request may list."""
 
     @abstractmethod
-    def _reader(self, request: web.Request, campaign: int) -> tuple[str, ReaderPlace]:
+    def _reader(self, request: web.Request, campaign: int) -> tuple[str, PromptAssignment]:
         """Return the account that asks for prompts, and its place among a campaign's contributors. May block."""
 
     @abstractmethod
@@ -133,14 +133,14 @@ class CampaignApi(ABC):
         policy = self._relayer.policy(campaign)
         passed = await _read_list(request, set[Annotated[int, msgspec.Meta(ge=0, lt=2**31)]])
 
-        def choose(prompts: Prompts, counts: bytes, place: ReaderPlace) -> list[dict[str, Any]]:
+        def choose(prompts: Prompts, counts: bytes, place: PromptAssignment) -> list[dict[str, Any]]:
             return [
                 {
                     "index": each,
                     "hash": _hash(prompts.posted[each]),
                     "cells": preview_row(prompts.columns, prompts.row(each), PROMPT_SIDE),
                 }
-                for each in most_needed(counts, place, count, passed, prompts.test_indices)
+                for each in most_needed_prompts(counts, place, count, passed, prompts.test_indices)
             ]
 
         async with self._readers:

@@ -17,7 +17,7 @@ from hydra_node.datasets import items
 from hydra_node.gateway.data.budget import DAY_SECONDS, BudgetCharge, Cost, RelayRefusedError, admit
 from hydra_node.gateway.data.relayer import Relayed, Relayer, RelayStage
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.queue import free_items, intake_of
+from hydra_node.protocol.campaigns.budget_queue import free_items, intake_of
 from hydra_node.roles.contributor.admission import (
     commit_authorization,
     find_admission,

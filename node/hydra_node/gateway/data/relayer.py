@@ -45,12 +45,12 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.access import has_private_reference
-from hydra_node.protocol.campaigns.assignment import fetch_counts
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue, is_queued
 from hydra_node.protocol.campaigns.coverage import GROUP_FIELDS
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompt_assignment import fetch_answer_counts
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.queue import expire_overdue, has_place
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
@@ -191,7 +191,7 @@ class Relayer:
     async def counts(self, campaign: int, account: str, prompts: Prompts) -> bytes:
         """Return the validators' counts of a campaign's prompts for an account, or zeros if none of them answers."""
         validators = await asyncio.to_thread(committee_peers, self.client, campaign)
-        return await fetch_counts(self._host, validators.values(), campaign, account, len(prompts)) or bytes(
+        return await fetch_answer_counts(self._host, validators.values(), campaign, account, len(prompts)) or bytes(
             len(prompts)
         )
 
@@ -263,7 +263,7 @@ class Relayer:
         if any(not event.deferred for event in self._events(Revoked, submission)):
             return RelayStage.REVOKED
         if not self._events(Revealed, submission):
-            return RelayStage.COMMITTED if has_place(self._history, committed) else RelayStage.MISSED
+            return RelayStage.COMMITTED if is_queued(self._history, committed) else RelayStage.MISSED
         if final_result(self._history, submission.campaign):
             return RelayStage.SCORED
         return RelayStage.UNSCORED if job.ended_at else RelayStage.REVEALED
@@ -341,7 +341,7 @@ class Relayer:
                 "this gateway has not committed that submission", remedy="if you have just sent it, try again shortly"
             )
         number = own[0].submission_id
-        if has_place(self._history, own[0]) and not self._history.find(Revoked, submission_id=number):
+        if is_queued(self._history, own[0]) and not self._history.find(Revoked, submission_id=number):
             call = self.client.submissions.call("revokeFor", number, signature, gas=REVOKE_GAS)
             self.client.send(call, key=f"revoke-{number}-{commitment.hex()}")
             self._history.refresh()

@@ -20,8 +20,8 @@ from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.budget import fits_share
 from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, parse_query, read_chunks
 from hydra_node.gateway.data.rationing import RationedRelayer, UnsignedUpload
-from hydra_node.protocol.campaigns.assignment import ReaderPlace, place_of
 from hydra_node.protocol.campaigns.invitations import keys_used_by
+from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, assignment_of
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.web.server import client_key
 
@@ -80,9 +80,9 @@ class DataApi(CampaignApi):
     def _account_of(self, request: web.Request) -> str:
         return parse_address(request.match_info["account"])  # all submissions are public on the chain
 
-    def _reader(self, request: web.Request, campaign: int) -> tuple[str, ReaderPlace]:
+    def _reader(self, request: web.Request, campaign: int) -> tuple[str, PromptAssignment]:
         account, link_key = parse_query(request, AdmissionQuery).addresses()
-        return account, place_of(self._relayer.client.history, campaign, account, link_key)
+        return account, assignment_of(self._relayer.client.history, campaign, account, link_key)
 
     async def _admission(self, request: web.Request) -> web.StreamResponse:
         account, link_key = parse_query(request, AdmissionQuery).addresses()

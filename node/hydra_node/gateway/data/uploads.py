@@ -17,7 +17,7 @@ from hydra_node.datasets.readers import personal_data
 from hydra_node.gateway.data.budget import RelayRefusedError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.view import written_texts
+from hydra_node.protocol.campaigns.row_view import written_texts
 from hydra_node.system.sandbox.process import CallLimits, Sandbox, TimeBasis
 
 MAX_UPLOAD_BYTES = 16 * 2**20

@@ -25,8 +25,8 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import convictions
-from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs
+from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.protocol.jobs.job_files import StoredJob, load_spec, pin_inputs
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.system.terminal import pluralize
 
@@ -139,7 +139,9 @@ class Payouts:
 
     def _count_wages(self, job_id: int, book: JobBook) -> None:
         # Only final certificates count, or a reorganization could take away pay that a visitor was promised.
-        for certification in head_of(self._client.history, job_id, final=True).certifications[book.segments :]:
+        for certification in certified_head_of(self._client.history, job_id, final=True).certifications[
+            book.segments :
+        ]:
             paid_samples = {}
             for step in fetch_segment(self._host.ipfs, certification):
                 samples = dict(zip(step.record.contributors, step.record.samples, strict=False))
@@ -154,7 +156,7 @@ class Payouts:
         history = self._client.history
         wallet = self._client.address
         accused = convictions(history, job_id).get(wallet)
-        is_convicted = accused is not None or wallet in head_of(history, job_id).expelled
+        is_convicted = accused is not None or wallet in certified_head_of(history, job_id).expelled
         if is_convicted and not book.is_convicted:
             self._ledger.mark_convicted(job_id)
         if accused is None or book.is_traced:

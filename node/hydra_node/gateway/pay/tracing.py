@@ -22,7 +22,7 @@ from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.protocol.jobs.job_files import StoredJob
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError, read_evidence
 from hydra_node.runner.accusations import evidence_limit, parse_evidence
 from hydra_node.runner.replay import sampler_after

@@ -22,7 +22,7 @@ from hydra_node.gateway.data.relayer import Relayed, Relayer
 from hydra_node.gateway.people.access import HostedPeople
 from hydra_node.gateway.people.book import Person
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.queue import intake_of, invited_items, placed_items, wanted_items
+from hydra_node.protocol.campaigns.budget_queue import intake_of, invited_items, queued_items, wanted_items
 from hydra_node.roles.contributor.admission import commit_authorization, redemption_message, revoke_authorization
 
 LEAST_SHARE = 0.1
@@ -64,7 +64,7 @@ class PeopleRelayer(Relayer):
             return 0
         wanted = wanted_items(history, campaign)
         # The union takes each person's larger count, so a submission counts once, whether or not it is mined yet.
-        promised = (invited_items(history, campaign) | given).total() + placed_items(history, campaign, ZERO_ADDRESS)
+        promised = (invited_items(history, campaign) | given).total() + queued_items(history, campaign, ZERO_ADDRESS)
         own_room = largest_share(wanted, people) - given[account]
         return max(0, min(own_room, wanted - promised, terms.max_total_items - taken.items))
 

@@ -18,7 +18,7 @@ from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commi
 from hydra_node.gateway.people.access import REMOVED, check_again, person_of
 from hydra_node.gateway.people.book import PersonBook, PersonState
 from hydra_node.gateway.people.relayer import PeopleRelayer
-from hydra_node.protocol.campaigns.assignment import ReaderPlace
+from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment
 
 
 class _UploadQuery(msgspec.Struct):
@@ -44,9 +44,9 @@ class PeopleDataApi(CampaignApi):
     def _account_of(self, request: web.Request) -> str:
         return person_of(request).account
 
-    def _reader(self, request: web.Request, campaign: int) -> tuple[str, ReaderPlace]:
+    def _reader(self, request: web.Request, campaign: int) -> tuple[str, PromptAssignment]:
         person = person_of(request)
-        return person.account, ReaderPlace.of_invitation(person.number - 1, self._book.count())
+        return person.account, PromptAssignment.of_invitation(person.number - 1, self._book.count())
 
     async def _admission(self, request: web.Request) -> web.StreamResponse:
         campaign = int(request.match_info["campaign"])

@@ -13,8 +13,8 @@ from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import with_role
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_REFERENCE, SPEECH_FRAMES
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS, MIN_SUBMISSIONS
-from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.terms import InvalidTermsError
 
 FETCHES_PER_SECOND = 10

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import WantedGroup, class_bonuses, find_groups
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, class_bonuses, find_groups
 
 GroupCounts = tuple[int, int, int, int]
 """A group's number (see `find_groups`), and how many of its items the reference has, were submitted, and were accepted.
@@ -35,7 +35,7 @@ class Coverage(NamedTuple):
         return 100 * self.accepted // self.submitted
 
 
-def distinct(view: RowView, reference: Iterable[Item]) -> list[Item]:
+def distinct_items(view: RowView, reference: Iterable[Item]) -> list[Item]:
     """Return the items of a reference set whose content no earlier item has."""
     first: dict[bytes, Item] = {}
     for item in reference:
@@ -45,7 +45,7 @@ def distinct(view: RowView, reference: Iterable[Item]) -> list[Item]:
 
 def count_reference(view: RowView, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> tuple[int, ...]:
     """Return how many distinct items of a reference set are in each group, by its number."""
-    counts = Counter(chain.from_iterable(find_groups(view, wants, distinct(view, reference))))
+    counts = Counter(chain.from_iterable(find_groups(view, wants, distinct_items(view, reference))))
     return tuple(counts[number] for number in range(view.classes + len(wants)))
 
 

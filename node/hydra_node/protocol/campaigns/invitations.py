@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from hydra_node.chain.bindings.events import InvitationRevoked, Invited
 from hydra_node.chain.events.store import EventStore
-from hydra_node.protocol.campaigns.queue import intake_of, placed_items
+from hydra_node.protocol.campaigns.budget_queue import intake_of, queued_items
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ def invitations(history: EventStore, campaign: int, keys: Iterable[str] | None =
         commit = intake_of(history, campaign).latest.get(key)
         # A key can be revoked and invited again, but only while none of its commitments has a place.
         if commit and commit.position() > invited.position():
-            used = placed_items(history, campaign, key)
+            used = queued_items(history, campaign, key)
             found[key] = replace(found[key], contributor=commit.contributor, used_items=used)
     return found
 

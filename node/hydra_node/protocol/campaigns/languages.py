@@ -72,7 +72,7 @@ def identify(texts: Sequence[str], candidates: Sequence[str]) -> NDArray[np.obje
     return codes[np.where(is_near_the_winner, among_candidates.argmax(axis=1), 0)]
 
 
-def others_among(texts: Sequence[str], accepted: Sequence[str]) -> list[str]:
+def find_foreign_languages(texts: Sequence[str], accepted: Sequence[str]) -> list[str]:
     """Return the language of each text that is clearly in none of the `accepted` ones. No score depends on this."""
     likelihoods = _log_likelihoods(texts)
     explained = likelihoods[:, np.isin(_codes(), [*accepted, NO_LANGUAGE])].max(axis=1)

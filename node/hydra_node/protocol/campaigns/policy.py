@@ -12,8 +12,8 @@ from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError, RefusedInputError
-from hydra_node.protocol.campaigns.view import MIN_PICTURE_SIDE, RowView
-from hydra_node.protocol.campaigns.wants import MAX_WANTS, WantedGroup, check_wants
+from hydra_node.protocol.campaigns.row_view import MIN_PICTURE_SIDE, RowView
+from hydra_node.protocol.campaigns.wanted_groups import MAX_WANTS, WantedGroup, check_wants
 from hydra_node.system.schema import Document
 
 MAX_POLICY_BYTES = 1024 * 1024
@@ -54,7 +54,7 @@ class PostedPrompts(Document, frozen=True, kw_only=True):
     count: Annotated[int, Meta(ge=1, le=items.MAX_ITEMS)]
 
 
-def check_supplied(columns: Sequence[Column], supplied: Collection[str]) -> None:
+def check_prompt_columns(columns: Sequence[Column], supplied: Collection[str]) -> None:
     """Raise InvalidPolicyError unless prompts with the `supplied` columns give something and ask for something."""
     trained = [column.name for column in columns if column.role not in ("unused", "system")]
     names = set(supplied)
@@ -71,7 +71,7 @@ def check_supplied(columns: Sequence[Column], supplied: Collection[str]) -> None
         )
 
 
-def check_roles(view: RowView, roles: Collection[str]) -> None:
+def check_model_roles(view: RowView, roles: Collection[str]) -> None:
     """Raise InvalidPolicyError unless models in these roles can read the items."""
     has_encoder = view.is_picture or view.modality == "audio"
     unusable = sorted(role for role in roles if role != "encoder" or not has_encoder)
@@ -119,9 +119,9 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
             check_wants(self.wants, self.view)
         except HydraError as error:
             raise ValueError(str(error)) from error
-        check_roles(self.view, self.models)
+        check_model_roles(self.view, self.models)
         if self.prompts:
-            check_supplied(self.columns, self.prompts.columns)
+            check_prompt_columns(self.columns, self.prompts.columns)
 
     def wanted_items(self, budget: int) -> int:
         """Return how many ordinary items `budget` wei pay for."""

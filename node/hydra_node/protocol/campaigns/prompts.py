@@ -18,7 +18,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PostedPrompts
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 
 MAX_PROMPTS_BYTES = 64 * 2**20
 """The size of all prompts of a campaign, which every contributor's computer and every gateway downloads."""

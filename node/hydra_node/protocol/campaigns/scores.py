@@ -9,7 +9,7 @@ from msgspec import Meta, ValidationError, field
 
 from hydra_node.errors import RefusedInputError
 from hydra_node.protocol.campaigns.coverage import GroupCounts
-from hydra_node.protocol.campaigns.wants import MAX_GROUPS
+from hydra_node.protocol.campaigns.wanted_groups import MAX_GROUPS
 from hydra_node.system.schema import Document
 
 MIN_SUBMISSIONS, MAX_SUBMISSIONS = 64, 15_000  # as in SubmissionRegistry

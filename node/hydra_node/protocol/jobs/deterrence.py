@@ -18,7 +18,7 @@ from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 
 PENALTY_SHARE = Fraction(3, 4)
 REPLAYS_PER_PENALTY = Fraction(3, 2)
@@ -40,7 +40,7 @@ def replay_probability(terms: TrainingTerms, samples: float) -> float:
     return min(1.0, float(REPLAYS_PER_PENALTY) * pay / (float(PENALTY_SHARE) * terms.stake))
 
 
-def covered_steps(spec: TrainingSpec, tickets_share: float) -> float:
+def expected_replayed_steps(spec: TrainingSpec, tickets_share: float) -> float:
     """Return how many whole steps a member replays in expectation, given its share of the committee's tickets."""
     if spec.audit_rate in {0, 1}:
         return spec.audit_rate * spec.steps
@@ -58,7 +58,7 @@ def lowest_stake(spec: TrainingSpec, rate_per_sample: int, segment_steps: int = 
     return math.ceil(uncertified_steps * spec.global_batch * rate_per_sample / PENALTY_SHARE)
 
 
-def check(spec: TrainingSpec, terms: TrainingTerms, currency: Currency) -> None:
+def check_stake(spec: TrainingSpec, terms: TrainingTerms, currency: Currency) -> None:
     """Raise HydraError unless the stake deters cheating. Validators call this before they accept a job."""
     needed = lowest_stake(spec, terms.rate_per_sample)
     if terms.stake < needed:
@@ -70,7 +70,7 @@ def check(spec: TrainingSpec, terms: TrainingTerms, currency: Currency) -> None:
 
 
 def describe_guarantee(spec: TrainingSpec, stake: int, currency: Currency) -> str:
-    """Tell a sponsor what the audits of a job that passes `check` guarantee, and what they do not."""
+    """Tell a sponsor what the audits of a job that passes `check_stake` guarantee, and what they do not."""
     if spec.audit_rate == 0:
         return "validators replay nothing, so nothing is guaranteed unless you run job verify"
     if spec.audit_rate == 1:

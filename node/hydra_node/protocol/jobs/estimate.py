@@ -9,8 +9,14 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.compute.spec import EngineSpec, SgdSpec, TrainingSpec, vector_format
 from hydra_node.p2p.node.peer import RELAY_SPEED
 from hydra_node.protocol.jobs import deterrence
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS, PUBLIC_CLOCK, Clock, max_segment_steps, segment_steps
+from hydra_node.protocol.jobs.certification_timing import (
+    PARALLEL_SEGMENTS,
+    PUBLIC_TIMING,
+    CommitteeTiming,
+    max_segment_steps,
+    segment_steps,
+)
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 UNPUNCHED_SHARE = 0.3  # of the pairs that need hole punching in the IPFS network (Trautwein et al., arXiv 2510.27500)
@@ -129,7 +135,7 @@ def audit_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float
     It applies every step, and replays some whole steps and some contributions. More trainers make the contributions
     smaller, and with them the probability of a replay.
     """
-    replayed_steps = deterrence.covered_steps(spec, tickets_share)
+    replayed_steps = deterrence.expected_replayed_steps(spec, tickets_share)
     if 0 < spec.audit_rate < 1:
         replayed_steps += spec.steps * deterrence.replay_probability(terms, spec.global_batch / spec.min_trainers)
     return replayed_steps * spec.global_batch / samples_per_s + spec.steps * spec.parameters / PARAMETERS_PER_SECOND
@@ -151,11 +157,11 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     download = input_bytes + _record_bytes(spec, spec.min_trainers) + checkpoint_bytes(spec)
     replays = _ACCUSATIONS * step_seconds(spec, samples_per_s, trainers=1)
     # By declaring fast links, a sponsor could otherwise leave a jury too little time.
-    link_speed = min(spec.min_link_speed, PUBLIC_CLOCK.link_speed)
+    link_speed = min(spec.min_link_speed, PUBLIC_TIMING.link_speed)
     return math.ceil(download / link_speed + replays)
 
 
-def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, clock: Clock) -> int:
+def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, clock: CommitteeTiming) -> int:
     """Return the `closing_seconds` that a validator with this throughput needs.
 
     When trainers stop, they may be two segments ahead. A sponsor could have those for nothing if it made them too
@@ -169,12 +175,12 @@ def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: fl
     return math.ceil(2 * (following + replaying + clock.accuse_seconds))
 
 
-def certification_seconds(spec: TrainingSpec, terms: TrainingTerms, clock: Clock) -> int:
+def certification_seconds(spec: TrainingSpec, terms: TrainingTerms, clock: CommitteeTiming) -> int:
     """Return about how long a job's certificates take, one after another. No job is faster than that."""
     return math.ceil(spec.steps / segment_steps(spec, terms) * clock.accuse_seconds)
 
 
-def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, clock: Clock) -> int:
+def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, clock: CommitteeTiming) -> int:
     """Return the shortest window that a validator with this throughput accepts. A juror starts without the inputs."""
     # A committee may certify every step by itself, and the download of every segment may be held up.
     delays = math.ceil(spec.steps / PARALLEL_SEGMENTS) * clock.delay_seconds

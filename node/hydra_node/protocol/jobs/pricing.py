@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs import deterrence, estimate, pace
+from hydra_node.protocol.jobs import certification_timing, deterrence, estimate
 from hydra_node.protocol.terms import DEFAULT_FEE_PERCENT
 
 MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
@@ -24,7 +24,7 @@ EXPECTED_TRAINERS = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Market:
+class MarketLimits:
     """What a deployment and its validators allow.
 
     Attributes:
@@ -43,7 +43,7 @@ class Market:
     highest_stake: int
 
 
-class Price(NamedTuple):
+class JobPrice(NamedTuple):
     """A job's terms, with the `pay` of all trainers and the validators' `fee`.
 
     The `overhead` is what all validators are expected to compute, as a share of what all trainers do.
@@ -63,13 +63,13 @@ class Price(NamedTuple):
 def price(
     spec: TrainingSpec,
     samples_per_s: float,
-    market: Market,
+    market: MarketLimits,
     reward: int,
     *,
     fee: int = 0,
     rate: int = 0,
     stake: int = 0,
-) -> Price:
+) -> JobPrice:
     """Fill in the open terms, with the lowest fee that covers the audits, or else the highest that is possible.
 
     The validators' `fee`, the `rate` per sample and a trainer's `stake` are 0 unless the sponsor has chosen them. The
@@ -82,18 +82,18 @@ def price(
         trainer_stake = stake or _default_stake(spec, samples_per_s, market, sample_rate)
         terms = TrainingTerms(sample_rate, trainer_stake, spec.steps, spec.min_trainers, spec.seats)
         overhead = estimate.audit_overhead(spec, terms, samples_per_s, market.validators)
-        found = Price(terms, samples * sample_rate, validator_fee, overhead)
+        found = JobPrice(terms, samples * sample_rate, validator_fee, overhead)
         if found.covers_audits:
             break
     return found
 
 
-def ample_reward(pay: int, market: Market) -> int:
+def ample_reward(pay: int, market: MarketLimits) -> int:
     """Return a reward that covers `pay` and any default fee, which grows with the reward."""
     return max(pay + market.least_fee, math.ceil(Fraction(100 * pay, 100 - MAX_FEE_PERCENT)))
 
 
-def _possible_fees(market: Market, reward: int, least_pay: int) -> list[int]:
+def _possible_fees(market: MarketLimits, reward: int, least_pay: int) -> list[int]:
     """Return one or more fees, in ascending order."""
     percents = range(DEFAULT_FEE_PERCENT, MAX_FEE_PERCENT + 1)
     lowest, *higher = (max(market.least_fee, reward * percent // 100) for percent in percents)
@@ -107,14 +107,16 @@ def _sample_rate(budget: int, samples: int) -> int:
     return wei - wei % unit
 
 
-def _default_stake(spec: TrainingSpec, samples_per_s: float, market: Market, rate: int) -> int:
+def _default_stake(spec: TrainingSpec, samples_per_s: float, market: MarketLimits, rate: int) -> int:
     step_pay = spec.global_batch * rate
     step_seconds = estimate.step_seconds(spec, samples_per_s, spec.min_trainers)
     contribution_pay = Fraction(step_pay, spec.min_trainers)
 
     # A small stake forces short segments, each of which costs gas and makes trainers wait for the chain.
-    steps_on_clock = math.ceil(pace.clock_of(market.chain_id).certify_seconds / step_seconds)
-    wanted = Fraction(deterrence.lowest_stake(spec, rate, min(steps_on_clock, pace.max_segment_steps(spec))))
+    steps_on_clock = math.ceil(certification_timing.committee_timing(market.chain_id).certify_seconds / step_seconds)
+    wanted = Fraction(
+        deterrence.lowest_stake(spec, rate, min(steps_on_clock, certification_timing.max_segment_steps(spec)))
+    )
     if 0 < spec.audit_rate < 1:
         penalty = market.validators * deterrence.REPLAYS_PER_PENALTY * contribution_pay / DETERRENCE_OVERHEAD
         wanted = max(wanted, penalty / deterrence.PENALTY_SHARE)

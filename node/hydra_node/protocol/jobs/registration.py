@@ -21,7 +21,7 @@ from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system import terminal
 
 MAX_WASTED_OFFERS = 3
@@ -201,7 +201,7 @@ def _enroll(
                 state.joined_at[event.trainer] = event.timestamp
                 first_joins.setdefault(event.trainer, event)
             case events.Seated():
-                state.reseat(event, head_of(history, event.job_id, before=event).step)
+                state.reseat(event, certified_head_of(history, event.job_id, before=event).step)
             case events.Restarted():
                 state.launch = event.number
                 expelled.update(event.launch.expelled)

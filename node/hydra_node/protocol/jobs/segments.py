@@ -22,8 +22,8 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.identity import verify
-from hydra_node.protocol.curves import StepMetrics, to_fixed
-from hydra_node.protocol.jobs.head import Certification
+from hydra_node.protocol.jobs.certified_head import Certification
+from hydra_node.protocol.learning_curve import StepMetrics, to_fixed
 
 MAX_STEP_BYTES = 256 << 10
 """Bounds a signed step, or a record with its votes, in a swarm of the largest size."""
@@ -69,7 +69,7 @@ class SignedStep(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Verifier:
+class SignatureVerifier:
     """Checks peers' signatures for those who do not vote in the swarm."""
 
     def sign(self, message: bytes) -> bytes:
@@ -101,13 +101,15 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
     # The names in `ranges` become part of the state, whose size must stay bounded.
     if not all(peer in trainers for peer in (*record.contributors, *record.shards, *record.ranges)):
         raise InvalidStepError(f"step {record.step} names a peer without stake or without a seat in the job")
-    if not record.state_digest or records.validly_signed(record, Verifier().verify) != set(record.contributors):
+    if not record.state_digest or records.validly_signed(record, SignatureVerifier().verify) != set(
+        record.contributors
+    ):
         raise InvalidStepError(f"step {record.step} lacks a contributor's signature")
     # With chunks left out, an owner's signature of its shard would pass for one of a longer shard.
     has_all_chunks = len(step.chunks) == math.ceil(size / vectors.chunk_length(size))
     if not has_all_chunks or vectors.combine(size, step.chunks) != record.result_digest:
         raise InvalidStepError(f"the chunks of step {record.step} are not those of its result")
-    if unsigned_shards(record, step.chunks, Verifier().verify):
+    if unsigned_shards(record, step.chunks, SignatureVerifier().verify):
         raise InvalidStepError(f"step {record.step} lacks the signature of a shard's owner")
 
 

@@ -45,7 +45,7 @@ MULTILINGUAL_LANGUAGES = frozenset(_MULTILINGUAL_CODES.split())
 
 
 @dataclass(frozen=True, slots=True)
-class Models:
+class ScoringModels:
     """The models by role; None where a campaign has none."""
 
     encoder: ImageEmbedder | SpeechEmbedder | TextEmbedder | None = None

@@ -11,10 +11,10 @@ from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.budget_queue import free_items, free_unchecked_items, intake_of
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitations, keys_used_by
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
-from hydra_node.protocol.campaigns.queue import free_items, free_unchecked_items, intake_of
 from hydra_node.system.terminal import pluralize
 
 

@@ -6,7 +6,7 @@ from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.protocol.campaigns.queue import reveal_deadline
+from hydra_node.protocol.campaigns.budget_queue import reveal_deadline
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import submission_bit
 from hydra_node.protocol.terms import finality_seconds

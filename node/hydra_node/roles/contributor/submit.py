@@ -36,10 +36,10 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue, intake_of, is_queued, reveal_deadline
 from hydra_node.protocol.campaigns.custody import wait_until_held
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.queue import expire_overdue, has_place, intake_of, reveal_deadline
 from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs.registration import committee_peers
@@ -249,7 +249,7 @@ class Submitter:
             opening = new_opening(client, self._campaign, client.address, revealed, salt)
             committed = self._commit_event(opening)
             # A lost place is not restored, so the items then start afresh.
-            if committed is None or has_place(client.history, committed):
+            if committed is None or is_queued(client.history, committed):
                 return opening
             earlier_attempts += 1
 

@@ -18,13 +18,13 @@ from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Scored
 from hydra_node.protocol.access import describe_readers
-from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
-from hydra_node.protocol.campaigns.languages import others_among
+from hydra_node.protocol.campaigns.unchecked_cases import UNCHECKED_PERCENT
+from hydra_node.protocol.campaigns.languages import find_foreign_languages
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
-from hydra_node.protocol.campaigns.reading import complete_items
+from hydra_node.protocol.campaigns.table_conversion import nonblank_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import Admission, find_admission, redemption_message
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
@@ -91,7 +91,7 @@ def submit(
 
 def read_items(table: Table, view: RowView, prompts: Prompts | None) -> list[Item]:
     """Return the items of a table. Raises InvalidDataError for a row whose prompt the sponsor has not posted."""
-    located = complete_items(table, view)
+    located = nonblank_items(table, view)
     unknown = [where for where, item in located if prompts and prompts.find(item) is None]
     if prompts and unknown:
         raise InvalidDataError(
@@ -168,7 +168,7 @@ def warn_of_languages(
     """Warn a contributor of texts in other languages than a campaign's. Transcripts are not checked."""
     if not accepted or view.modality != "text":
         return
-    others = others_among([view.text(item) for item in found], accepted)
+    others = find_foreign_languages([view.text(item) for item in found], accepted)
     if others:
         note(
             f"WARNING: {len(others):,} of the {len(found):,} texts in {name} seem to be in another language, such as "

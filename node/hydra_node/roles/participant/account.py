@@ -295,9 +295,9 @@ def _unclaimed_rewards(session: Session, address: str) -> tuple[int, Sequence[in
     jobs = [job for job, ledger in ledgers.items() if ledger.claimed < ledger.total]
     if not jobs:
         return 0, ()
-    from hydra_node.protocol.claims import Rewards, claimable
+    from hydra_node.protocol.claims import RewardAmounts, claimable
 
-    async def fetch(_report: Listener) -> Rewards:
+    async def fetch(_report: Listener) -> RewardAmounts:
         async with WalletNode(session).ephemeral(client) as host:
             return await claimable(client, host.ipfs, address, jobs)
 
@@ -336,12 +336,12 @@ class ClaimOutcome(NamedTuple):
 
 def claim_available(session: Session) -> ClaimOutcome:
     """Collect the wallet's rewards, fees and refunds, free the stake of ended jobs, and report each amount."""
-    from hydra_node.protocol.claims import Rewards, claim_everything
+    from hydra_node.protocol.claims import RewardAmounts, claim_everything
 
     client = session.signer
     show = client.currency.format
 
-    async def claim_rewards(_report: Listener) -> Rewards:
+    async def claim_rewards(_report: Listener) -> RewardAmounts:
         async with WalletNode(session).ephemeral(client) as host:
             return await claim_everything(client, host.ipfs)
 

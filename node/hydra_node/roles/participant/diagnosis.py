@@ -30,7 +30,7 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.nat.hole_punching import seems_symmetric
 from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
-from hydra_node.protocol.jobs import rendezvous
+from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.session.session import Session
 from hydra_node.system import allocator, extras, terminal
 from hydra_node.system.sandbox import confinement
@@ -80,7 +80,7 @@ def diagnose(session: Session) -> list[Finding]:
     else:
         findings += check_chain(client, session)
         with contextlib.suppress(HydraError):  # the checks of the chain have reported it
-            peers = peers or [str(address) for address in rendezvous.announced_peers(client)]
+            peers = peers or [str(address) for address in peer_discovery.announced_peers(client)]
     if config.ipfs_api:
         findings.append(run_check("kubo", partial(check_kubo, config.ipfs_api)))
     return findings + session.run(lambda _report: check_network(config.listen, peers, session.membership()))

@@ -11,7 +11,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.job_files import load_spec
 
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that the caller can do without."""

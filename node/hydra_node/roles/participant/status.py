@@ -24,12 +24,12 @@ from hydra_node.protocol.campaigns.coverage import Coverage, GroupCounts, campai
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitations
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.queue import free_items, wanted_items
+from hydra_node.protocol.campaigns.budget_queue import free_items, wanted_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
-from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.pace import describe_best_effort
+from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.protocol.jobs.certification_timing import describe_best_effort
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.protocol.terms import finality_seconds
@@ -147,7 +147,7 @@ def job_status(session: Session, number: int) -> JobStatus:
     if escrow["phase"] == WAITING_FOR_TRAINERS and (computers := fetch_computers(client.rpc)):
         escrow["phase"] = f"waiting for computers: {describe_computers(computers)}"
     terms = client.training.terms(number)
-    head = head_of(client.history, number)
+    head = certified_head_of(client.history, number)
     accusations = client.history.find(Accused, job_id=number)
     (opened,) = client.history.find(TrainingOpened, job_id=number)
     trainers = list(enrollment_of(client, number).seated_in)

@@ -29,12 +29,12 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import pace, registration
+from hydra_node.protocol.jobs import certification_timing, registration
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.estimate import estimate
-from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples, fetch_segment
-from hydra_node.protocol.settlements import InvalidSettlementError, Penalty, TrainerStatement
+from hydra_node.protocol.settlements import AccusationVerdict, InvalidSettlementError, TrainerStatement
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -147,12 +147,12 @@ class JobEarnings:
     def _complaint(self, proposed: ResultProposed) -> str | None:
         client = self._client
         wallet = client.address.lower()
-        if any(Penalty.decode(each).culprit == wallet for each in proposed.result.penalties):
+        if any(AccusationVerdict.decode(each).culprit == wallet for each in proposed.result.penalties):
             return "slashes this trainer"
 
         document = settlements.read(self._host.ipfs, proposed)
         (opened,) = client.history.find(RoundOpened, job_id=self._job_id, round=proposed.round)
-        head = head_of(client.history, self._job_id, before=opened)
+        head = certified_head_of(client.history, self._job_id, before=opened)
         if document.steps < head.step:
             return f"pays for {document.steps:,} of {head.step:,} certified steps"
 
@@ -259,7 +259,7 @@ class Trainer:
         await asyncio.to_thread(disk.discard_samples, self._host.store, Cid.parse(self.job.spec.dataset))
         release_freed_memory()
         self._earnings.raise_if_banned()
-        steps = head_of(self._client.history, self._job_id).step
+        steps = certified_head_of(self._client.history, self._job_id).step
         self._report(Done("", steps=steps, claimed_wei=paid, samples=self._earnings.statement.samples))
 
     @contextlib.asynccontextmanager
@@ -401,9 +401,9 @@ class Trainer:
 
     def _formation_seconds(self) -> float:
         """Return how long to wait for the first launch. Leaving before the draw would hand the lead to who stays."""
-        clock = pace.clock_of(self._client.deployment.chain_id)
+        clock = certification_timing.committee_timing(self._client.deployment.chain_id)
         duration = lifecycle.job_state(self._client.history, self._job_id).duration
-        return pace.application_seconds(self.job.spec, clock, duration) + FORMATION_SECONDS
+        return certification_timing.application_seconds(self.job.spec, clock, duration) + FORMATION_SECONDS
 
     async def _stop_working(self) -> None:
         """Leave a job that is given up, and say what happens next. Raises RegistrationError if it never began."""

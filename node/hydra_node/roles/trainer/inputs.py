@@ -20,7 +20,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs.job import StoredJob, pin_inputs, pin_program
+from hydra_node.protocol.jobs.job_files import StoredJob, pin_inputs, pin_program
 
 MAX_PINNED_BYTES = 16 * 10**6
 """The largest dataset that is downloaded in advance. The first few batches would touch most of its shards anyway."""

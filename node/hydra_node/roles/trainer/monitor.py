@@ -13,7 +13,7 @@ from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Event, Listener
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.registration import JoinedTrainers, committee_peers, enrollment_of, seconds_left
 from hydra_node.session.recovery import Recovery
 
@@ -42,7 +42,7 @@ class JobMonitor:
         self.recovery = Recovery(folder, self.report)
         self.client = client
         self.job_id = job_id
-        self.head = Head()
+        self.head = CertifiedHead()
         self.enrollment = JoinedTrainers()
         self.active: dict[str, str] = {}
         self.waiting: dict[str, str] = {}
@@ -84,7 +84,7 @@ class JobMonitor:
     def _read_history(self) -> None:
         history = self.client.history
         now = history.now
-        self.head = head_of(history, self.job_id)
+        self.head = certified_head_of(history, self.job_id)
         self.enrollment = enrollment_of(self.client, self.job_id)
         self.active = self.enrollment.active()
         self.waiting = self.enrollment.waiting()

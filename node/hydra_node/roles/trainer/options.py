@@ -9,7 +9,7 @@ from typing import Protocol
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.protocol.jobs.job_files import StoredJob
 from hydra_node.protocol.jobs.registration import allocations, unallocated_stake
 from hydra_node.runner.sandbox import JobSandbox
 

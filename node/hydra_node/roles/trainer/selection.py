@@ -30,10 +30,10 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs import pace, registration
+from hydra_node.protocol.jobs import certification_timing, registration
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
-from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_program
+from hydra_node.protocol.jobs.job_files import StoredJob, load_spec, pin_program
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
@@ -108,10 +108,10 @@ class JobFinder:
         Cancel this once the trainer is seated. Another task must keep the chain's history current.
         """
         client = self.client
-        clock = pace.clock_of(client.deployment.chain_id)
+        clock = certification_timing.committee_timing(client.deployment.chain_id)
         patience = self.search.patience(clock)
         duration = job_state(client.history, job.job_id).duration
-        move_at = time.monotonic() + pace.application_seconds(job.spec, clock, duration) + patience
+        move_at = time.monotonic() + certification_timing.application_seconds(job.spec, clock, duration) + patience
         while True:
             await asyncio.sleep(FULL_JOB_PATIENCE * patience)
             is_due = occupancy_of(client, job.job_id).is_full or time.monotonic() >= move_at
@@ -154,7 +154,7 @@ class JobFinder:
         if not registration.seconds_left(job_state(client.history, job_id), client.history.now):
             return False
         terms = training_terms(client.history, job_id)
-        if head_of(client.history, job_id).step == terms.steps:
+        if certified_head_of(client.history, job_id).step == terms.steps:
             return False
         enrollment = registration.enrollment_of(client, job_id)
         if enrollment.has_wasted_offers(wallet):
@@ -409,7 +409,7 @@ def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> li
             continue
         joined = history.latest(TrainerJoined, job_id=job_id, trainer=wallet)
         was_seated = wallet in registration.enrollment_of(client, job_id).seated_in
-        has_steps_left = head_of(history, job_id).step < training_terms(history, job_id).steps
+        has_steps_left = certified_head_of(history, job_id).step < training_terms(history, job_id).steps
         occupancy = occupancy_of(client, job_id)
         if not has_steps_left:
             if was_seated:

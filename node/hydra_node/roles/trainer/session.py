@@ -30,9 +30,9 @@ from hydra_node.events import Notice, Step, Topic
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
-from hydra_node.protocol.jobs import pace
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
-from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs import certification_timing
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS, CertifiedHead
+from hydra_node.protocol.jobs.job_files import swarm_id
 from hydra_node.roles.trainer.inputs import download_rest, has_pinned_dataset
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -83,7 +83,7 @@ class _Participation:
         committed_at: The monotonic time at which each uncertified step was committed.
     """
 
-    head: Head
+    head: CertifiedHead
     steps: int = 0
     is_founding: bool = False
     is_active: bool = False
@@ -125,7 +125,7 @@ class TrainingSession:
         self._sandbox = chosen.sandbox
         self._loaded: TrainingWorkload | None = None
         self._loaded_under = options.worker
-        self._part = _Participation(Head())
+        self._part = _Participation(CertifiedHead())
         self._journal_failed = False
         self._pause_seconds = PAUSE_SECONDS
 
@@ -291,12 +291,14 @@ class TrainingSession:
 
     @cached_property
     def _segment_steps(self) -> int:
-        return pace.segment_steps(self._spec, self._job.terms)
+        return certification_timing.segment_steps(self._spec, self._job.terms)
 
     def _may_start(self, step: int) -> bool:
         """Bound the work that stays unpaid if the committee never certifies again."""
         head = self._monitor.head
-        return head.is_due(step, self._segment_steps) and not pace.is_lead_too_long(self._part.committed_at, head.step)
+        return head.is_due(step, self._segment_steps) and not certification_timing.is_lead_too_long(
+            self._part.committed_at, head.step
+        )
 
     def _should_stop(self) -> bool:
         return self._part.was_ejected or self._is_superseded() or self._is_left_out() or not self.may_train
@@ -325,7 +327,7 @@ class TrainingSession:
 
     def _is_left_out(self) -> bool:
         batch = self._spec.global_batch
-        by_time = max(batch, pace.MAX_LEAD_SECONDS * self.samples_per_s)
+        by_time = max(batch, certification_timing.MAX_LEAD_SECONDS * self.samples_per_s)
         tolerated = min(self._segment_steps * batch, by_time) + OMITTED_FRACTION * self.credited
         return self._workload.omitted > tolerated
 
@@ -336,7 +338,7 @@ class TrainingSession:
         assert self._loaded is not None, "training needs the context `loaded`"
         return self._loaded
 
-    async def _download_state(self, head: Head, threads: int) -> TrainState | None:
+    async def _download_state(self, head: CertifiedHead, threads: int) -> TrainState | None:
         monitor = self._monitor
         text = f"job {monitor.job_id}: downloading the checkpoint after {pluralize(head.step, 'step')}"
         monitor.report(Notice(text, Topic.FETCHING_CHECKPOINT, details={"steps": head.step}))
@@ -353,7 +355,7 @@ class TrainingSession:
         unwanted = monitor.until(lambda: monitor.head.step != head.step or self._should_stop())
         return await race(download(), unwanted, self._sources.watch(lambda: monitor.validators.union(monitor.active)))
 
-    def _build_swarm(self, head: Head) -> Collective:
+    def _build_swarm(self, head: CertifiedHead) -> Collective:
         spec = self._spec
         monitor = self._monitor
         self._workload.swarm = swarm_id(monitor.client, monitor.job_id, head.launch)

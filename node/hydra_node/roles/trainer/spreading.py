@@ -9,7 +9,7 @@ import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from hydra_node.protocol.jobs.pace import Clock
+from hydra_node.protocol.jobs.certification_timing import CommitteeTiming
 from hydra_node.protocol.jobs.seats import Occupancy
 
 MAX_DOUBLINGS = 4
@@ -44,7 +44,7 @@ class SeatSearch:
 
         return sorted(jobs, key=preference)
 
-    def patience(self, clock: Clock) -> float:
+    def patience(self, clock: CommitteeTiming) -> float:
         """Draw the seconds to wait for a free seat. They double with each move, which costs gas and a model's load."""
         backoff: int = 2 ** min(self._moves, MAX_DOUBLINGS)
         return clock.seat_seconds * backoff * self.rng.uniform(1, 2)

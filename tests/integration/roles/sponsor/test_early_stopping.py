@@ -12,7 +12,7 @@ from examples.demo.cluster import SPONSOR, Cluster, Node
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, events
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.runner import local_training
 from tests.support.commands import PASSWORD, Command, client_of, started, until
@@ -83,7 +83,7 @@ async def test_a_paid_job_that_overfits_stops_pays_and_exports_its_best_step(tmp
         chain.history.refresh()
         sources = facts.Sources(chain, cluster.ipfs, {})
         certified = (await asyncio.to_thread(facts.step_records, sources, 1)).values()
-        assert len(certified) == head_of(chain.history, 1).step < steps
+        assert len(certified) == certified_head_of(chain.history, 1).step < steps
         owed = sum(sum(step.samples) for step in certified) * chain.training.terms(1).rate_per_sample
         assert sum(sources.paid(cluster.addresses[name]) for name in ("ann", "bob")) == owed
         assert cluster[SPONSOR].last("refunded")["amount_wei"] >= job.reward - job.validator_fee - owed > 0

@@ -14,8 +14,8 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.protocol.jobs.job import final_checkpoint
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
+from hydra_node.protocol.jobs.job_files import final_checkpoint
 from hydra_node.protocol.jobs.registration import has_joined, stake_up_to, unallocated_stake
 from tests.support.chain.committee import begin_training, form_committee, skip_time
 from tests.support.chain.history import wait_for_event

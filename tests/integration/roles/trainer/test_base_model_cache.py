@@ -16,7 +16,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.job import pin, pin_inputs
+from hydra_node.protocol.jobs.job_files import pin, pin_inputs
 from hydra_node.runner import disk
 from tests.support.training.pretrained import save_model
 

@@ -11,9 +11,9 @@ from eth_utils.abi import function_abi_to_4byte_selector
 
 from hydra_node.chain.abi import artifacts
 from hydra_node.p2p.identity import peer_id_of
+from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.protocol.jobs.registration import unallocated_stake
 from tests.support.training.trainers import (
     HYDRA,

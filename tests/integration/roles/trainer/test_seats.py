@@ -13,7 +13,7 @@ from hydra_node.chain.contracts.deploy import Funds, fund
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs import pace
+from hydra_node.protocol.jobs import certification_timing
 from hydra_node.protocol.jobs.registration import has_joined, unallocated_stake
 from hydra_node.protocol.jobs.seats import free_stake, occupancy_of
 from hydra_node.roles.trainer.monitor import TICK_SECONDS
@@ -67,7 +67,7 @@ async def test_twelve_volunteers_run_two_jobs_and_one_that_waits_replaces_one_th
 ) -> None:
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path / "home"))
     async with World.start(tmp_path) as world:
-        world.max_segment_steps = pace.MAX_SEGMENT_STEPS  # as in the unmodified command
+        world.max_segment_steps = certification_timing.MAX_SEGMENT_STEPS  # as in the unmodified command
         client = world.client(0)
         volunteers = {wallet(n).address: chaos.Trainer(world, n) for n in range(FIRST_TRAINER, FIRST_TRAINER + 12)}
         grants = dict.fromkeys(volunteers, Funds(ether=10**18, tokens=STAKE))

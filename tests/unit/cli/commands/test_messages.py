@@ -12,7 +12,7 @@ from hydra_node.chain.bindings.events import Accused, Allocated
 from hydra_node.chain.enums import Role
 from hydra_node.cli.commands import campaign, tokens
 from hydra_node.cli.console.output import Output
-from hydra_node.protocol.claims import Rewards
+from hydra_node.protocol.claims import RewardAmounts
 from hydra_node.protocol.jobs import registration
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -32,7 +32,7 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     client.stakes.account_of.side_effect = [SimpleNamespace(allocated=wei) for wei in allocated]
     monkeypatch.setattr(Session, "connect", lambda *_, **__: client)
     monkeypatch.setattr(WalletNode, "ephemeral", lambda *_: contextlib.nullcontext(MagicMock()))
-    monkeypatch.setattr("hydra_node.protocol.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
+    monkeypatch.setattr("hydra_node.protocol.claims.claim_everything", AsyncMock(return_value=RewardAmounts({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
     tokens.claim(Client(on_event=Output().report))
     client.training.release_bond.assert_called_once_with(3, 7)

@@ -15,8 +15,8 @@ from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.protocol.campaigns.reading import infer_columns
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from tests.support.submissions import read_items
 from tests.unit.cli.commands.test_help import COMMANDS
 

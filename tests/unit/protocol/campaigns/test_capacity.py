@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import RevealedSubmission, fit_scorer
 from tests.support.chain.profiles import limits_of
@@ -45,7 +45,7 @@ def test_a_contributor_cannot_overrun_the_window_with_long_texts() -> None:
     view = text_view(20_000, classes=1)
     letters = np.random.default_rng(1).choice(np.frombuffer(b"abcdefgh ", "u1"), (13, 20_000))
     first, *lot = [make_item(view, row.tobytes().decode()) for row in letters]
-    fit_encoder(view, Models(), [], 0).encode([first])  # pays for what a process loads only once
+    fit_encoder(view, ScoringModels(), [], 0).encode([first])  # pays for what a process loads only once
     started = time.thread_time()
-    fit_encoder(view, Models(), [], 0).encode(lot)
+    fit_encoder(view, ScoringModels(), [], 0).encode(lot)
     assert Capacity(view, 22, 1, 1200).window > 100 * (time.thread_time() - started)

@@ -14,10 +14,10 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.datasets.sharded import DatasetReader, open_dataset
-from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
+from hydra_node.protocol.campaigns.wanted_groups import find_groups, parse_wants
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.ipfs.datasets import Memory, create, entry_of, named_values, picture, write_files
 from tests.support.reviews import write_rows

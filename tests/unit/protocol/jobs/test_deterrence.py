@@ -18,9 +18,9 @@ RATE = HYDRA // 100  # one HYDRA for a step of 100 samples
 @pytest.mark.parametrize(("steps", "stake"), [(1, 4), (1000, 8)])
 def test_the_smallest_sufficient_stake_is_accepted_and_named(steps: int, stake: int, audit_rate: float) -> None:
     spec = digits_spec(global_batch=300, steps=steps, audit_rate=audit_rate)
-    deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA, steps, 1, seats=64), HYDRA_TOKEN)
+    deterrence.check_stake(spec, TrainingTerms(RATE, stake * HYDRA, steps, 1, seats=64), HYDRA_TOKEN)
     with pytest.raises(HydraError, match=f"(?s)can spoil.*at least {stake} HYDRA"):
-        deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA - 1, steps, 1, seats=64), HYDRA_TOKEN)
+        deterrence.check_stake(spec, TrainingTerms(RATE, stake * HYDRA - 1, steps, 1, seats=64), HYDRA_TOKEN)
 
 
 @given(batches=st.lists(st.integers(1, 300), min_size=1, max_size=200), stake=st.integers(800, 100_000))

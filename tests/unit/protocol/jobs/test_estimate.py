@@ -8,7 +8,7 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.protocol.jobs import estimate
-from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS, PUBLIC_CLOCK
+from hydra_node.protocol.jobs.certification_timing import PARALLEL_SEGMENTS, PUBLIC_TIMING
 from tests.support.training.digits import digits_spec
 from tests.support.training.programs import digits_program
 
@@ -49,12 +49,12 @@ def test_checkpoint_bytes_match_a_real_state(fields: dict) -> None:
 def test_fast_declared_links_do_not_shorten_the_time_that_jurors_get() -> None:
     spec = digits_spec(parameters=DISTILBERT, min_link_speed=10**11)
     download = 10**9 + estimate.checkpoint_bytes(spec)
-    assert estimate.shortest_window(spec, 1e9, 10**9, PUBLIC_CLOCK) >= download / PUBLIC_CLOCK.link_speed
+    assert estimate.shortest_window(spec, 1e9, 10**9, PUBLIC_TIMING) >= download / PUBLIC_TIMING.link_speed
 
 
 def test_jurors_get_time_for_a_delayed_segment_of_every_step() -> None:
     spec = digits_spec(steps=6400)
-    assert estimate.shortest_window(spec, 1e9, 0, PUBLIC_CLOCK) >= 6400 / PARALLEL_SEGMENTS * FETCH_SECONDS
+    assert estimate.shortest_window(spec, 1e9, 0, PUBLIC_TIMING) >= 6400 / PARALLEL_SEGMENTS * FETCH_SECONDS
 
 
 def test_a_job_takes_as_long_as_its_validators_need() -> None:

@@ -7,20 +7,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.protocol.jobs import deterrence, pace
-from hydra_node.protocol.jobs.pricing import Market, Price, ample_reward, price
+from hydra_node.protocol.jobs import certification_timing, deterrence
+from hydra_node.protocol.jobs.pricing import JobPrice, MarketLimits, ample_reward, price
 from tests.support.training.digits import digits_spec
 
 HYDRA = 10**18
 REWARD = 100_000 * HYDRA
-MARKET = Market(1, validators=12, unit=HYDRA, least_fee=40 * HYDRA, usual_stake=100 * HYDRA, highest_stake=REWARD)
+MARKET = MarketLimits(1, validators=12, unit=HYDRA, least_fee=40 * HYDRA, usual_stake=100 * HYDRA, highest_stake=REWARD)
 
 
-def price_of(steps: int, trainers: int, market: Market = MARKET, **choices: int) -> Price:
+def price_of(steps: int, trainers: int, market: MarketLimits = MARKET, **choices: int) -> JobPrice:
     """Price a job whose steps take a minute."""
     spec = digits_spec(steps=steps, min_trainers=trainers, global_batch=60 * trainers, audit_rate=0.05)
     found = price(spec, 1.0, market, REWARD, **choices)
-    deterrence.check(spec, found.terms, HYDRA_TOKEN)
+    deterrence.check_stake(spec, found.terms, HYDRA_TOKEN)
     return found
 
 
@@ -53,7 +53,7 @@ def test_the_reward_that_an_error_suggests_suffices() -> None:
 def test_a_fast_job_gets_a_stake_that_needs_few_certificates() -> None:
     spec = digits_spec(steps=200, audit_rate=0.05)
     found = price(spec, 1e5, replace(MARKET, chain_id=1337, validators=1), 2000 * HYDRA)
-    assert spec.steps / pace.segment_steps(spec, found.terms) < 12
+    assert spec.steps / certification_timing.segment_steps(spec, found.terms) < 12
 
 
 def test_the_fee_leaves_room_for_a_chosen_rate() -> None:

@@ -18,7 +18,7 @@ from hydra_node.evaluation.curve import (
     steps_to_drop,
 )
 from hydra_node.evaluation.validation_text import describe_results
-from hydra_node.protocol.jobs.head import Certification, Head
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead
 from hydra_node.roles.sponsor.jobs.checkpoints import fetching
 from hydra_node.roles.sponsor.jobs.checkpoints.fetching import steps_to_try
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
@@ -57,7 +57,7 @@ def test_a_run_stops_only_when_nothing_improves(losses, accuracies, stops):
 
 @pytest.mark.parametrize(("certified", "cancels"), [(70, True), (80, False), (100, False)])
 def test_a_job_is_not_canceled_if_that_would_only_delay_its_refund(certified, cancels):
-    head = Head(certifications=(Certification(1, 0, Certificate(certified, b"", b"", ""), 1),))
+    head = CertifiedHead(certifications=(Certification(1, 0, Certificate(certified, b"", b"", ""), 1),))
     assert should_cancel(curve_of([9, 1, 2, 3, 4]), head, steps=100, segment=10) == cancels
 
 
@@ -157,7 +157,7 @@ async def test_a_validator_that_stalls_an_old_state_cannot_freeze_the_curve(tmp_
     monkeypatch.setattr(fetcher, "_download", download)
     monkeypatch.setattr(fetcher, "_ask_for_saved_steps", AsyncMock(return_value={100, 101, 102}))
     monkeypatch.setattr(fetcher, "_transfer_seconds", lambda: 0.01)
-    head = Head(certifications=(Certification(1, 0, Certificate(300, b"", b"", ""), 1),))
+    head = CertifiedHead(certifications=(Certification(1, 0, Certificate(300, b"", b"", ""), 1),))
     for _ in range(2):
         await fetcher.fetch_next(head, 100, is_over=False)
     assert fetcher.kept.steps() == [300]

@@ -12,7 +12,7 @@ from hydra_node.datasets.campaign_manifest import Manifest, Reference
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.reading import located_items
+from hydra_node.protocol.campaigns.table_conversion import table_to_items
 from hydra_node.roles.participant.withdrawals import apply_withdrawals, network_name
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs, confirm_data
 from hydra_node.roles.sponsor.jobs.training_data import gather
@@ -54,7 +54,7 @@ def combined(ipfs):
 
 def as_reference(ipfs):
     with importing.scan(ipfs, str(bought(ipfs)), SKIPPING, print, publishes=True) as table:
-        places, examples = zip(*located_items(table, COLUMNS), strict=True)
+        places, examples = zip(*table_to_items(table, COLUMNS), strict=True)
         reference = Reference(ipfs.add(items.pack(examples)), len(examples), table.lineage_of(places))
     return campaign(ipfs, {9: ["by dee"]}, reference=reference, license="MIT", consent="For anything.")
 

@@ -12,7 +12,7 @@ import pytest
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.errors import RpcUnavailableError, WrongChainError
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.jobs import pace
+from hydra_node.protocol.jobs import certification_timing
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import BannedError, Trainer
 from hydra_node.roles.trainer.monitor import JobMonitor
@@ -85,7 +85,10 @@ async def test_a_follower_stays_until_the_lots_for_a_large_model_are_drawn(
     await trainer._give_up_if_stalled()
 
     beacon_lead = 300
-    last_lot = pace.application_seconds(spec, pace.PUBLIC_CLOCK, waiting.duration) + beacon_lead
+    last_lot = (
+        certification_timing.application_seconds(spec, certification_timing.PUBLIC_TIMING, waiting.duration)
+        + beacon_lead
+    )
     assert sum(call.args[0] for call in sleep.await_args_list) > last_lot > agent.FORMATION_SECONDS
 
 

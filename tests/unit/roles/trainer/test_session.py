@@ -14,7 +14,7 @@ import pytest
 from hydra_node.chain.bindings.structs import Certificate, Launch, TrainingTerms
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.workload import TrainingWorkload
-from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead, Restart
 from hydra_node.roles.trainer import session as sessions
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -26,7 +26,7 @@ from tests.support.training.digits import digits_samples
 from tests.support.training.in_process_swarm import one_step
 from tests.support.training.programs import digits_program
 
-BEGUN = Head(restarts=(Restart(0, Launch([], [], 0)),))
+BEGUN = CertifiedHead(restarts=(Restart(0, Launch([], [], 0)),))
 
 
 @pytest.fixture
@@ -87,7 +87,7 @@ async def test_training_continues_when_the_disk_is_full(
 async def test_a_step_of_an_abandoned_launch_is_not_journaled(
     session: TrainingSession, workload: TrainingWorkload, tmp_path: Path
 ) -> None:
-    session._part = sessions._Participation(Head(2 * BEGUN.restarts))
+    session._part = sessions._Participation(CertifiedHead(2 * BEGUN.restarts))
     await one_step(0, {"a": workload}, {})
     assert not (tmp_path / "job-7" / "journal" / step_file(0)).exists()
 
@@ -98,5 +98,5 @@ async def test_the_last_member_hands_over_only_once_its_steps_are_certified(
     monkeypatch.setattr(sessions, "HANDOVER_SECONDS", 0)
     await one_step(0, {"a": workload}, {})
     assert not await session.hand_over()
-    session._monitor.head = Head(BEGUN.restarts, (Certification(1, 0, Certificate(1, b"", b"", ""), 1),))
+    session._monitor.head = CertifiedHead(BEGUN.restarts, (Certification(1, 0, Certificate(1, b"", b"", ""), 1),))
     assert await session.hand_over()

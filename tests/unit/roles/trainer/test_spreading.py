@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from hydra_node.protocol.jobs.pace import DEVNET_CLOCK
+from hydra_node.protocol.jobs.certification_timing import DEVNET_TIMING
 from hydra_node.protocol.jobs.seats import Occupancy
 from hydra_node.roles.trainer.spreading import SeatSearch
 
@@ -26,7 +26,7 @@ def seats_taken(seed: int, volunteers: int, no_shows: list[int]) -> list[int]:
     while acts_at and (now := min(acts_at.values())) < 3600:
         wallet = min(acts_at, key=acts_at.__getitem__)
         search, job = searches[wallet], chosen[wallet]
-        acts_at[wallet] = now + search.patience(DEVNET_CLOCK)
+        acts_at[wallet] = now + search.patience(DEVNET_TIMING)
         if wallet not in waiting[job]:
             waiting[job].append(wallet)
         elif any(not each.is_full for number, each in jobs().items() if number != job):

@@ -10,8 +10,8 @@ import pytest
 
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import pace
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs import certification_timing
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.roles.sponsor.jobs.model_card import describe_coverage
 from hydra_node.runner.journal import JournalStatus, PeerActivity
 from hydra_validator.audit import member
@@ -33,7 +33,7 @@ def offer(backlog: Backlog, steps: range) -> None:
 
 
 def test_a_flood_of_steps_neither_grows_the_backlog_nor_displaces_a_replay_that_has_begun_or_crashed() -> None:
-    backlog = backlog_of(timing_of(stake=1000, clock=pace.HOSTED_CLOCK))
+    backlog = backlog_of(timing_of(stake=1000, clock=certification_timing.HOSTED_TIMING))
     offer(backlog, range(1))
     begun = backlog.next_replay()
     assert begun is not None
@@ -51,7 +51,7 @@ def test_a_flood_of_steps_neither_grows_the_backlog_nor_displaces_a_replay_that_
 def hosted(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> RecordedJob:
     monkeypatch.setattr(member, "job_state", lambda *_: SimpleNamespace(started_at=0))
     monkeypatch.setattr(member, "seconds_left", lambda *_: 86_400)
-    monkeypatch.setattr(pace, "clock_of", lambda _chain_id: pace.HOSTED_CLOCK)
+    monkeypatch.setattr(certification_timing, "committee_timing", lambda _chain_id: certification_timing.HOSTED_TIMING)
     job.bench.spec = job.bench.spec.replace(audit_rate=0.05, steps=100)
     vars(job.bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
     return job
@@ -60,7 +60,9 @@ def hosted(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> RecordedJob:
 async def start(job: RecordedJob) -> CommitteeMember:
     """Start the validator's member, as a new process would."""
     await job.bench.follow("forgetting", partial(forget_job))
-    timing = timing_of(spec=job.bench.spec, terms=replace(job.bench.terms, stake=10**6), clock=pace.HOSTED_CLOCK)
+    timing = timing_of(
+        spec=job.bench.spec, terms=replace(job.bench.terms, stake=10**6), clock=certification_timing.HOSTED_TIMING
+    )
     started = CommitteeMember(job.bench, Sampling(timing.spec, timing.terms, 1.0, b"secret"), timing)
     await started._replayer.restore()
     started._observe()
@@ -120,14 +122,16 @@ async def test_the_card_gives_the_share_of_certified_steps_that_were_replayed(ho
         judge._bench.close()
     assert report is not None
     result = settlements.fetch(hosted.ipfs, JOB_ID, await hosted.result(round_, vote_of(round_, (QUORUM, report))))
-    best_effort = pace.describe_best_effort(hosted.bench.spec, HOSTED_CHAIN, result)
-    card = describe_coverage(0.05, head_of(hosted.history, JOB_ID).certifications, best_effort)
+    best_effort = certification_timing.describe_best_effort(hosted.bench.spec, HOSTED_CHAIN, result)
+    card = describe_coverage(0.05, certified_head_of(hosted.history, JOB_ID).certifications, best_effort)
     assert "replayed 37.5% of the certified steps" in card and "paid to replay" not in card
 
 
 def test_no_share_is_claimed_before_the_report_or_under_another_rule() -> None:
     spec = timing_of().spec
-    assert "%" not in pace.describe_best_effort(spec, HOSTED_CHAIN, settlements.SettlementDocument([], steps=8))
-    assert not pace.describe_best_effort(spec, chain_id=1)
-    assert not pace.describe_best_effort(spec.replace(audit_rate=1.0), HOSTED_CHAIN)
-    assert not pace.describe_best_effort(spec.replace(audit_rate=0.0), HOSTED_CHAIN)
+    assert "%" not in certification_timing.describe_best_effort(
+        spec, HOSTED_CHAIN, settlements.SettlementDocument([], steps=8)
+    )
+    assert not certification_timing.describe_best_effort(spec, chain_id=1)
+    assert not certification_timing.describe_best_effort(spec.replace(audit_rate=1.0), HOSTED_CHAIN)
+    assert not certification_timing.describe_best_effort(spec.replace(audit_rate=0.0), HOSTED_CHAIN)

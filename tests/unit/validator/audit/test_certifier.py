@@ -8,8 +8,8 @@ import pytest
 
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.contracts.poller import PUBLIC_INTERVALS
-from hydra_node.protocol.jobs.head import Certification, Head, Restart
-from hydra_node.protocol.jobs.pace import PUBLIC_CLOCK
+from hydra_node.protocol.jobs.certification_timing import PUBLIC_TIMING
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead, Restart
 from hydra_validator.audit.backlog import StepWork
 from hydra_validator.audit.certifier import (
     GATHER_SECONDS,
@@ -35,11 +35,11 @@ def position(step: int, branch: bytes = b"") -> CheckedPosition:
     )
 
 
-def restarted(head: Head, launch: Launch) -> Head:
+def restarted(head: CertifiedHead, launch: Launch) -> CertifiedHead:
     return replace(head, restarts=(*head.restarts, Restart(head.step, launch)), link=next(_links).to_bytes(32))
 
 
-def certified(head: Head, step: int, branch: bytes = b"") -> Head:
+def certified(head: CertifiedHead, step: int, branch: bytes = b"") -> CertifiedHead:
     certification = Certification(head.launch, head.step, Certificate(*position(step, branch), "cid"), 1)
     return replace(head, certifications=(*head.certifications, certification), link=next(_links).to_bytes(32))
 
@@ -52,7 +52,7 @@ def check(certifier: Certifier, step: int, now: float) -> None:
 def following(steps: int, now: float = 0.0, **changes: Any) -> Certifier:
     """Return a member that has checked the first `steps` steps of the first launch."""
     certifier = certifier_of(now, **changes)
-    certifier.on_head(restarted(Head(), Launch(list(JOINED), [], 0)), now)
+    certifier.on_head(restarted(CertifiedHead(), Launch(list(JOINED), [], 0)), now)
     certifier.on_trainers(TRAINING, now)
     certifier.on_resumed(position(0))
     for step in range(1, steps + 1):
@@ -102,7 +102,7 @@ def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() 
 
 
 def test_a_launch_on_a_public_chain_lasts_until_its_trainers_have_polled() -> None:
-    certifier = following(0, clock=PUBLIC_CLOCK)
+    certifier = following(0, clock=PUBLIC_TIMING)
     certifier.on_trainers(Trainers(JOINED, frozenset(JOINED)), 1)
     assert certifier.launch_to_start(PUBLIC_INTERVALS.working + RECOVERY_SECONDS) is None
     assert certifier.launch_to_start(60) is not None
@@ -251,7 +251,7 @@ def test_a_proposer_can_neither_exclude_nor_expel_a_trainer(launch: Launch, is_e
 @pytest.mark.parametrize("adds_accounts", [False, True])
 def test_one_honest_trainer_finishes_a_long_job_among_many_that_stall(adds_accounts: bool) -> None:
     joined = dict.fromkeys([*(f"idle-{number}" for number in range(9)), "honest"], 0)
-    head = Head()
+    head = CertifiedHead()
     while head.step < 1000 * SEGMENT:
         roster, opens_at = choose_roster(head, joined, joined, [], SEGMENT)
         head = restarted(head, Launch(roster, [], opens_at))
@@ -263,7 +263,7 @@ def test_one_honest_trainer_finishes_a_long_job_among_many_that_stall(adds_accou
 
 
 def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
-    head, turns = Head(), []
+    head, turns = CertifiedHead(), []
     while len(turns) < 4:
         roster, opens_at = choose_roster(head, {"greedy": 0, "honest": 0}, {"greedy", "honest"}, [], SEGMENT)
         head = restarted(head, Launch(roster, [], opens_at))
@@ -274,12 +274,12 @@ def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
 
 
 def test_convictions_in_a_row_do_not_make_the_honest_take_turns() -> None:
-    head = restarted(restarted(Head(), Launch(["a", "b", "c", "d"], [], 0)), Launch(["a", "b", "c"], ["d"], 0))
+    head = restarted(restarted(CertifiedHead(), Launch(["a", "b", "c", "d"], [], 0)), Launch(["a", "b", "c"], ["d"], 0))
     assert choose_roster(head, {"a": 0, "b": 0}, {"a", "b"}, ["c"], SEGMENT) == (["a", "b"], 0)
 
 
 def test_a_trainer_that_is_too_slow_alone_does_not_keep_the_others_out() -> None:
-    head, rosters = Head(), []
+    head, rosters = CertifiedHead(), []
     for _ in range(6):
         roster, opens_at = choose_roster(head, JOINED, JOINED, [], SEGMENT)
         head = restarted(head, Launch(roster, [], opens_at))

@@ -12,7 +12,7 @@ from hydra_node.allreduce.core import record
 from hydra_node.allreduce.core.messages import pack_entries
 from hydra_node.chain.bindings.events import Certified, TrainerBanned
 from hydra_node.chain.bindings.structs import Certificate
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.runner.journal import JournalStatus, PeerActivity
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
@@ -91,7 +91,7 @@ async def test_certified_steps_that_a_member_has_not_followed_are_still_drawn(
     job.certify(swarm, false)
     if not shown:
         job.restart(swarm.state)
-    started._certifier.on_head(replace(head_of(job.history, JOB_ID), link=b"moved"), 0)
+    started._certifier.on_head(replace(certified_head_of(job.history, JOB_ID), link=b"moved"), 0)
     sources.statuses[ANN] = JournalStatus(PeerActivity.SERVING, job.launch, 2)
     monkeypatch.setattr(
         sources, "read", AsyncMock(side_effect=[b"".join(pack_entries([each.entry])) for each in false])

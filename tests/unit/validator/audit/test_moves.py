@@ -10,7 +10,7 @@ from hydra_node.chain.bindings.events import Seated
 from hydra_node.chain.bindings.structs import Certificate, Seating, TrainingTerms
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_validator.audit import moves
 from hydra_validator.audit.certifier import Trainers
 from hydra_validator.audit.seating import SeatAllocator
@@ -72,7 +72,7 @@ def test_seatings_rotate_the_payer_among_those_online_and_postpone_no_certificat
     waits = set()
     for number in range(len(MEMBERS)):
         history.emit(Seated, job_id=7, link=bytes([number]))
-        mover.on_head(head_of(history, 7))
+        mover.on_head(certified_head_of(history, 7))
         waits.add(mover._turn_seconds(certifier.head))
     assert waits == expected
     assert mover._next.due_at == {Certificate: 5}

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from hydra_node.chain.bindings.structs import Certificate, Launch, Seating
-from hydra_node.protocol.jobs.head import Certification, Head, Restart
-from hydra_node.protocol.jobs.pace import PUBLIC_CLOCK
+from hydra_node.protocol.jobs.certification_timing import PUBLIC_TIMING
+from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead, Restart
 from hydra_validator.audit.certifier import GATHER_SECONDS
 from hydra_validator.audit.seating import PAGE_SECONDS, PAGE_SIZE, SeatAllocator, SeatView, applicants_to_poll
 from tests.support.validator.members import CLOCK, timing_of
@@ -15,7 +15,9 @@ from tests.support.validator.members import CLOCK, timing_of
 DISPUTE = GATHER_SECONDS + timing_of().patience
 EVERYBODY = Restart(0, Launch(list("abc"), [], 0))
 APPLYING = SeatView(waiting="ecadb", online=frozenset("abcde"))
-RUNNING = SeatView(Head((EVERYBODY,)), dict.fromkeys("abc", 0), "ed", frozenset("abcde"), dict.fromkeys("abc", 1))
+RUNNING = SeatView(
+    CertifiedHead((EVERYBODY,)), dict.fromkeys("abc", 0), "ed", frozenset("abcde"), dict.fromkeys("abc", 1)
+)
 
 
 def watching(view: SeatView, seconds: float = 0) -> SeatAllocator:
@@ -113,7 +115,7 @@ def test_applicants_that_split_the_members_cost_their_delay_once_for_all_seats()
 @pytest.mark.parametrize(("steps", "expected"), [(0, seating("bce")), (3, seating("bce")), (4, None)])
 def test_a_trainer_that_does_less_than_its_share_alone_is_replaced(steps: int, expected: Seating | None) -> None:
     restarts = (EVERYBODY, Restart(0, Launch(["a"], [], 10)), Restart(steps, Launch(list("abc"), [], steps)))
-    view = replace(RUNNING, head=Head(restarts, (Certification(2, 0, Certificate(steps, b"", b"", ""), 1),)))
+    view = replace(RUNNING, head=CertifiedHead(restarts, (Certification(2, 0, Certificate(steps, b"", b"", ""), 1),)))
     assert watching(view).propose() == expected
     assert watching(offline(view, "de")).propose() is None
 
@@ -157,7 +159,7 @@ def test_applicants_that_show_themselves_to_some_members_only_delay_the_next_lot
 
 def test_trainers_that_come_and_go_force_few_seatings_in_a_day() -> None:
     sybils = frozenset(map(str, range(64)))
-    seats = SeatAllocator(timing_of(clock=PUBLIC_CLOCK), 0)
+    seats = SeatAllocator(timing_of(clock=PUBLIC_TIMING), 0)
     seated, offers, seatings = sybils, Counter(sybils), 0
     for now in range(0, 86_400, 30):
         waiting = sybils - seated
@@ -166,7 +168,7 @@ def test_trainers_that_come_and_go_force_few_seatings_in_a_day() -> None:
             seated = frozenset(proposal.trainers)
             offers.update(seated & waiting)
             seatings += 1
-    assert seatings <= 2 * len(sybils) + 86_400 / PUBLIC_CLOCK.seat_seconds
+    assert seatings <= 2 * len(sybils) + 86_400 / PUBLIC_TIMING.seat_seconds
 
 
 def test_newcomers_replace_trainers_that_are_gone_again_without_a_pause() -> None:

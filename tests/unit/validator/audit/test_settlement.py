@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
-from hydra_node.protocol.curves import StepMetrics
+from hydra_node.protocol.learning_curve import StepMetrics
 from hydra_node.protocol.settlements import SettlementDocument, TrainerStatement
 from hydra_node.runner.accusations import Judgment
 from hydra_node.runner.replay import Offense

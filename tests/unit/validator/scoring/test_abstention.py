@@ -12,7 +12,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns import languages
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_validator.scoring.coherence import word_salad
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import ORDINARY

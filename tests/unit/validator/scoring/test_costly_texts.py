@@ -9,8 +9,8 @@ import pytest
 from hydra_node.datasets import items, unicode
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import personal_data
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.wanted_groups import find_groups, parse_wants
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import NO_MODELS
 from tests.support.items import make_item, text_view

@@ -16,7 +16,7 @@ from PIL import Image
 from hydra_node.datasets import cells
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring import alignment, encoders, feature_store, linalg, report
 from hydra_validator.scoring.copies import duplicates
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
@@ -131,7 +131,7 @@ def test_the_size_of_batches_changes_nothing(here: list[CampaignScore], monkeypa
 def test_an_item_has_the_same_row_in_any_company() -> None:
     campaign = cast(1)
     items = campaign.submissions[0].items
-    encoder = encoders.fit_encoder(VIEW, Models(), campaign.reference, 5)
+    encoder = encoders.fit_encoder(VIEW, ScoringModels(), campaign.reference, 5)
     shuffled = np.random.default_rng(1).permutation(len(items))
     rows = encoder.encode(items).features
     others = encoder.encode([items[place] for place in shuffled]).features
@@ -143,7 +143,7 @@ def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) 
     """One entry that is off by two gives another root, even where no score changes."""
     score = here[0]
     campaign = cast(1)
-    encoder = encoders.fit_encoder(VIEW, Models(), campaign.reference, 5)
+    encoder = encoders.fit_encoder(VIEW, ScoringModels(), campaign.reference, 5)
     matrix = encoder.encode(campaign.submissions[0].items).features
     first = score.submissions[0]
     assert first.matrix == hashlib.sha256(matrix.tobytes()).digest()

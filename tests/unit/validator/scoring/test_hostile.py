@@ -9,7 +9,7 @@ import pytest
 
 from harness.lots import with_label
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_validator.scoring.score import (
     CampaignScore,
     InvalidReferenceError,

@@ -8,7 +8,7 @@ from sklearn.datasets import load_breast_cancer, load_digits, load_wine
 from sklearn.metrics import roc_auc_score
 
 from harness.lots import with_label
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
@@ -37,7 +37,7 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
         given = (labels[judged] + np.where(flipped, rng.integers(1, classes, len(judged)), 0)) % classes
         items = [make_item(view, row, int(label)) for row, label in zip(features, labels, strict=True)]
         reference = [items[index] for index in known]
-        encoder = fit_encoder(view, Models(), reference, seed)
+        encoder = fit_encoder(view, ScoringModels(), reference, seed)
         rows = encoder.encode([with_label(view, items[i], int(label)) for i, label in zip(judged, given, strict=True)])
         opinion, _ = LabelChecker.fit(encoder.encode(reference)).consult(rows)
         aurocs.append(roc_auc_score(flipped, opinion.doubt))

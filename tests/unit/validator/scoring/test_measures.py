@@ -9,7 +9,7 @@ import pytest
 
 from harness import voices
 from hydra_node.datasets.audio import MAX_SAMPLES
-from hydra_node.protocol.campaigns.quality import ClipFault, ClipMeasures, doubt_clips
+from hydra_node.protocol.campaigns.clip_quality import ClipFault, ClipMeasures, assess_clips
 from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.scoring.sound.measures import ClipMeter
 from tests.support.hub import require_model
@@ -65,14 +65,14 @@ def test_faults_of_the_signal_need_no_model(change, fault):
     clip = voices.on_a_phone(say(sentence, "sw"), np.random.default_rng(1))
     measures = ClipMeter.load({}, ()).measure([change(clip)], [sentence])
     assert measures[0].fit is None
-    assert doubt_clips(measures, ["a"])[0].fault is fault
+    assert assess_clips(measures, ["a"])[0].fault is fault
 
 
 def check_odd_input(meter: ClipMeter) -> None:
     pairs = [(clip, "word") for clip in ODD_CLIPS] + [(ODD_CLIPS[3], text) for text in ODD_SENTENCES]
     measures = meter.measure(*zip(*pairs, strict=True))
     assert [ClipMeasures.from_json(each.to_json()) for each in measures] == measures
-    assert ClipFault.NONE not in {doubt.fault for doubt in doubt_clips(measures, ["a"] * len(measures))}
+    assert ClipFault.NONE not in {doubt.fault for doubt in assess_clips(measures, ["a"] * len(measures))}
 
 
 def test_odd_clips_and_sentences_are_measured():
@@ -107,6 +107,6 @@ def test_whisper_tells_a_wrong_sentence_in_a_script_that_it_cannot_write(languag
     said, other = SENTENCES[language]
     clip = say(said, language)
     right, wrong = meter.measure([clip, clip], [said, other])
-    assert doubt_clips([right], ["a"])[0].fault is ClipFault.NONE
-    assert doubt_clips([wrong], ["a"])[0].fault is ClipFault.WRONG_SENTENCE
+    assert assess_clips([right], ["a"])[0].fault is ClipFault.NONE
+    assert assess_clips([wrong], ["a"])[0].fault is ClipFault.WRONG_SENTENCE
     assert meter.measure([clip], [other]) == [wrong]

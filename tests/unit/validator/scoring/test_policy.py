@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
-from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_validator.scoring import report
 from hydra_validator.scoring.pay import InvitedPlace
 from hydra_validator.scoring.rule import REASONS

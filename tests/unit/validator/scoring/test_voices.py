@@ -8,7 +8,7 @@ import pytest
 from harness import voices
 from harness.voices import VIEW, Utterance
 from hydra_node.datasets import audio
-from hydra_node.protocol.scoring_models.catalog import SPEECH_ENCODER, Models, require_trusted
+from hydra_node.protocol.scoring_models.catalog import SPEECH_ENCODER, ScoringModels, require_trusted
 from hydra_node.roles.sponsor.campaigns import reference
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_validator.scoring import rule
@@ -64,7 +64,7 @@ def test_without_a_model_new_voices_are_paid_unchecked_and_cheats_are_not():
     changes = voices.COPIES | voices.NOISES
     random = np.random.default_rng(1)
     cheats = [voices.changed(known[:6] + new[:6], change, random) for change in changes.values()]
-    honest, *others = voices.score(known, [new, *cheats], Models())
+    honest, *others = voices.score(known, [new, *cheats], ScoringModels())
     assert voices.pay(honest) >= 0.9
     assert len(honest.unchecked) == sum(honest.accepted)
     assert dict(zip(changes, map(voices.pay, others), strict=True)) == dict.fromkeys(changes, 0)

@@ -6,8 +6,8 @@ There is one module for each modality. They import none of the signals. Start at
 from collections.abc import Sequence
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
@@ -18,7 +18,7 @@ __all__ = ["Encoder", "fit_encoder"]
 Encoder = ImageEncoder | SpeechEncoder | TableEncoder | TextEncoder
 
 
-def fit_encoder(view: RowView, models: Models, reference: Sequence[Item], seed: int) -> Encoder:
+def fit_encoder(view: RowView, models: ScoringModels, reference: Sequence[Item], seed: int) -> Encoder:
     """Return the encoder of one campaign.
 
     Args:

@@ -8,8 +8,8 @@ import numpy as np
 from PIL import Image, ImageOps
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import MIN_PICTURE_SIDE, RowView
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.row_view import MIN_PICTURE_SIDE, RowView
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring import alignment
 from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
 
@@ -21,11 +21,11 @@ class ImageEncoder:
     """Encodes the images of one campaign. Without a model, their pixels stand in for their meaning."""
 
     view: RowView
-    models: Models
+    models: ScoringModels
     white: float
 
     @classmethod
-    def fit(cls, view: RowView, models: Models, reference: Sequence[Item]) -> Self:
+    def fit(cls, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> Self:
         """Learn the level of white from the reference, since arrays do not say what their range is."""
         if view.is_picture:
             return cls(view, models, 255)

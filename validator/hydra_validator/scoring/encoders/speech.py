@@ -8,10 +8,10 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.abstention import OTHER_TRANSCRIPT, transcript_classes, transcript_of
 from hydra_node.protocol.campaigns.policy import SPEECH_FRAMES
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.unchecked_cases import OTHER_TRANSCRIPT, transcript_classes, transcript_of
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.evidence import percentile
 from hydra_validator.scoring.linalg import sum_rows
 from hydra_validator.scoring.rows import Features, Integers, Rows, Values, to_features
@@ -41,11 +41,11 @@ class SpeechEncoder:
     """
 
     view: RowView
-    models: Models
+    models: ScoringModels
     classes: Mapping[str, int]
 
     @classmethod
-    def fit(cls, view: RowView, models: Models, reference: Sequence[Item]) -> Self:
+    def fit(cls, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> Self:
         """Learn which transcripts recur in the reference."""
         return cls(view, models, transcript_classes(view, reference) if models.encoder else {})
 

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import unicode
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
 
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured

@@ -17,8 +17,8 @@ from sklearn.feature_extraction.text import HashingVectorizer
 from hydra_node.datasets import unicode
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.rows import Features, Rows, Values, hash_tokens, to_features
 
 if TYPE_CHECKING:
@@ -48,13 +48,13 @@ class TextEncoder:
     """
 
     view: RowView
-    models: Models
+    models: ScoringModels
     seed: int
     counted: frozenset[bytes]
     pairs: Counter[tuple[str, str]]
 
     @classmethod
-    def fit(cls, view: RowView, models: Models, reference: Sequence[Item], seed: int) -> Self:
+    def fit(cls, view: RowView, models: ScoringModels, reference: Sequence[Item], seed: int) -> Self:
         """Count the pairs of words in a reference, which is in random order."""
         counted = reference[:_COUNTED_TEXTS]
         pairs = Counter(pair for each in counted for pair in _word_pairs(view, each))

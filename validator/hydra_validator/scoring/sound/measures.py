@@ -1,4 +1,4 @@
-"""Measure a recording for `quality.doubt_clips`. The result is advice, so it need not have the same bits everywhere.
+"""Measure a recording for `quality.assess_clips`. The result is advice, so it need not have the same bits everywhere.
 
 The measures of a clip depend on nothing but the clip and its sentence. Levels are those of the telephone band without
 mains hum, so that they mean the same for every microphone.
@@ -15,7 +15,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import ArrayLike, NDArray
 
 from hydra_node.datasets.audio import FULL_SCALE, SAMPLE_RATE, Clip
-from hydra_node.protocol.campaigns.quality import MAX_DECIBELS, MAX_GAIN, ClipMeasures
+from hydra_node.protocol.campaigns.clip_quality import MAX_DECIBELS, MAX_GAIN, ClipMeasures
 from hydra_validator.scoring.sound.spectrogram import HOP, WINDOW, power_spectrum
 
 if TYPE_CHECKING:

@@ -28,10 +28,10 @@ from hydra_node.protocol.campaigns.policy import (
     InvalidPolicyError,
     PinnedModel,
 )
-from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.campaigns.table_conversion import infer_columns, nonblank_items
+from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.protocol.terms import (
     STRANGER_FEE_DIVISOR,
@@ -152,7 +152,7 @@ def _read_reference(session: Session, request: CampaignRequest, source: str) -> 
             table, text_bytes=request.text_bytes, image_size=request.image_size, wants=request.wants
         )
         view = RowView(columns)
-        places, examples = zip(*complete_items(table, view), strict=True)
+        places, examples = zip(*nonblank_items(table, view), strict=True)
         return view, examples, table.lineage_of(places)
 
 

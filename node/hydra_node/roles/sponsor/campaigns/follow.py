@@ -21,8 +21,8 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
-from hydra_node.protocol.jobs.job import pin_result
-from hydra_node.protocol.settlements import fetching_result
+from hydra_node.protocol.jobs.job_files import pin_result
+from hydra_node.protocol.settlements import explain_missing_result
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
 from hydra_node.roles.sponsor.campaigns.review import intake
@@ -190,7 +190,7 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
         report(Notice(text, job=campaign))
 
     scores = None
-    with fetching_result(client.history, campaign, f"the data of campaign {campaign}"):
+    with explain_missing_result(client.history, campaign, f"the data of campaign {campaign}"):
         if result:
             scores = await asyncio.to_thread(_store_result, host, campaign, result)
             await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)

@@ -6,9 +6,9 @@ from dataclasses import replace
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue, free_items, wanted_items
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitation_of
-from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, wanted_items
 from hydra_node.roles.participant.datasets import with_peers
 from hydra_node.roles.participant.invitation_links import key_of, new_link
 from hydra_node.session.session import Session

@@ -16,10 +16,10 @@ from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.archives import reading
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.splitting import DEFAULT_SHARE
-from hydra_node.protocol.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, check_supplied
+from hydra_node.protocol.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, check_prompt_columns
 from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES, Prompts
-from hydra_node.protocol.campaigns.reading import MIN_RECORDING_SECONDS, located_items
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import MIN_RECORDING_SECONDS, table_to_items
 from hydra_node.roles.participant import datasets
 from hydra_node.roles.sponsor.campaigns.inviting import USUAL_GROUP
 from hydra_node.roles.sponsor.campaigns.sentences import clip_seconds, reading_seconds, screen_sentences
@@ -76,9 +76,9 @@ def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, deta
     if not (sources or reference):
         remedy = "give it the heading 'sentence', name it with --text, or save a .txt file with one on each line"
         raise InvalidDataError(f"{table.name} has no column of sentences", remedy=remedy)
-    check_supplied(view.columns, sources)
+    check_prompt_columns(view.columns, sources)
     supplied = [replace(_unbounded(each), name=sources[each.name]) for each in view.columns if each.name in sources]
-    located = located_items(table, supplied)
+    located = table_to_items(table, supplied)
     found = [item for _, item in located]
     if sentences := Prompts(view, tuple(sources), tuple(found)).sentences:
         kept = _screen(table, [place for place, _ in located], sentences, details=details)

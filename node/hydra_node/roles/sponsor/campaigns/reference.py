@@ -12,21 +12,21 @@ from hydra_node.datasets.errors import no_effect
 from hydra_node.datasets.items import Item
 from hydra_node.events import Listener, Notice
 from hydra_node.models.options import Note
-from hydra_node.protocol.campaigns.abstention import (
-    MIN_TAKES,
+from hydra_node.protocol.campaigns.coverage import count_reference, distinct_items
+from hydra_node.protocol.campaigns.languages import check_codes
+from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, check_model_roles
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.unchecked_cases import (
+    MIN_RECORDINGS_PER_CLASS,
     UNCHECKED_PERCENT,
-    Abstention,
-    is_too_small,
+    UncheckedCases,
+    is_reference_too_small,
     transcript_classes,
     transcript_of,
 )
-from hydra_node.protocol.campaigns.coverage import count_reference, distinct
-from hydra_node.protocol.campaigns.languages import check_codes
-from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, check_roles
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
+from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
-from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.system.terminal import pluralize
 
@@ -53,7 +53,7 @@ def plan_checks(
     Both are empty if the reference is too small for any check, except for speech, which is measured without one.
     Raises HydraError.
     """
-    is_unjudged = options.has_prompts and is_too_small(view, reference)
+    is_unjudged = options.has_prompts and is_reference_too_small(view, reference)
     if view.modality == "audio":
         located = locate_models(view, options.encoder, options.language_model, note)
         if is_unjudged:
@@ -79,7 +79,7 @@ def locate_models(
         UnsupportedModelError: A model does not exist.
     """
     chosen = catalog.choose("picture" if view.is_picture else view.modality, encoder, language_model, languages)
-    check_roles(view, chosen)
+    check_model_roles(view, chosen)
     found = {}
     for role, source in chosen.items():
         from hydra_node.models.huggingface.base_model import locate
@@ -94,17 +94,17 @@ def read_located(located: Mapping[str, tuple[str, Mapping[str, Path]]]) -> dict[
     return {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
 
 
-def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: RowView) -> Models:
+def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: RowView) -> ScoringModels:
     """Build the models that `locate_models` found. Raises UnsupportedModelError."""
-    return Models.load(read_located(located), view.modality)
+    return ScoringModels.load(read_located(located), view.modality)
 
 
-def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> Abstention:
+def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> UncheckedCases:
     """Say which columns, classes and languages go unchecked. Raises HydraError for a `declared` language."""
     if declared and view.modality != "text":
         raise no_effect("--language", "texts or speech")
     check_codes(declared)
-    abstention = Abstention.of(view, reference, declared)
+    abstention = UncheckedCases.of(view, reference, declared)
     rare = [name for label, name in enumerate(view.class_names) if label in abstention.rare_classes]
     further = abstention.languages[1:]
     if abstention.languages:
@@ -137,7 +137,7 @@ def _note_transcripts(note: Note, checked: Sequence[str]) -> None:
     if checked:
         note(f"transcripts that validators can check: {abbreviate(checked, 30)}")
     subject = "any other transcript" if checked else "a transcript"
-    needed = f"an encoder and {MIN_TAKES} recordings of it in the reference set"
+    needed = f"an encoder and {MIN_RECORDINGS_PER_CLASS} recordings of it in the reference set"
     note(f"pay does not depend on whether {subject} matches its recording, since that check takes {needed}")
     note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
 
@@ -163,7 +163,7 @@ def note_blind_spots(note: Note, view: RowView, *, has_prompts: bool, has_refere
 
 def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> None:
     """Report repeated items of a reference set, from which scoring learns only how often items recur."""
-    count = len(distinct(view, reference))
+    count = len(distinct_items(view, reference))
     if count < len(reference):
         duplicates = pluralize(len(reference) - count, "duplicate")
         note(f"the reference set has {duplicates}; scoring uses its {pluralize(count, 'distinct item')}")
@@ -171,7 +171,7 @@ def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> Non
 
 def check_size(note: Note, view: RowView, reference: Sequence[Item], *, has_prompts: bool = False) -> None:
     """Raise InvalidPolicyError for a reference set that validators would decline, and warn of a small one."""
-    count = len(distinct(view, reference))
+    count = len(distinct_items(view, reference))
     size = f"the reference set has only {count} items that differ"
     if count < MIN_REFERENCE and has_prompts:
         return  # `plan_checks` has warned

@@ -153,7 +153,7 @@ def measure_job(session: Session, number: int) -> Metrics:
     async def run(report: Listener) -> Metrics:
         report(Busy("waiting for the results on the validation split"))
         async with WalletNode(session).guest(client) as host:
-            with settlements.fetching_result(client.history, number, f"job {number}'s dataset"):
+            with settlements.explain_missing_result(client.history, number, f"job {number}'s dataset"):
                 trained = await find_model(client, host.ipfs, session.config.home, number, measure=True)
         if not trained.spec.validation_split:
             raise InvalidOptionError(f"job {number} has no validation split", remedy="evaluate it with --test FILE")

@@ -159,7 +159,7 @@ async def export_found(session: Session, candidates: Candidates, path: Path, rep
     number = trained.job_id
     assert number is not None
     home = session.config.home
-    with settlements.fetching_result(session.reader.history, number, f"the model of job {number}"):
+    with settlements.explain_missing_result(session.reader.history, number, f"the model of job {number}"):
         outcome = await asyncio.to_thread(load_outcome, home, candidates)
         await write_model(candidates, path, outcome)
 

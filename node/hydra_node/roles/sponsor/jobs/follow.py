@@ -21,10 +21,10 @@ from hydra_node.events import Busy, Listener, Note, Notice, Progress, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.curves import SCALE
-from hydra_node.protocol.jobs.head import Certification, head_of
-from hydra_node.protocol.jobs.job import pin_model, publish_inputs
+from hydra_node.protocol.jobs.certified_head import Certification, certified_head_of
+from hydra_node.protocol.jobs.job_files import pin_model, publish_inputs
 from hydra_node.protocol.jobs.segments import fetch_segment
+from hydra_node.protocol.learning_curve import SCALE
 from hydra_node.protocol.terms import Offer, check_training
 from hydra_node.roles.participant.computers import REPORT_SECONDS, fetch_computers
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
@@ -181,7 +181,7 @@ async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, repo
         proposed = client.history.latest(ResultProposed, job_id=job)
         if closing and proposed and proposed.round == closing.round:
             pay_at = proposed.appeal_end
-        certifications = head_of(client.history, job).certifications
+        certifications = certified_head_of(client.history, job).certifications
         loss = await asyncio.to_thread(loss_of, certifications[-1]) if certifications else None
         progress.computers = await asyncio.to_thread(fetch_computers, client.rpc)
         asked_at = time.monotonic()

@@ -15,7 +15,7 @@ from hydra_node.models.exported.script import SCRIPT_FILE
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.exported.usage import usage_code
 from hydra_node.models.recipe import WEIGHTS_FILE, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
-from hydra_node.protocol.jobs.head import Certification
+from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.system.terminal import pluralize

@@ -10,8 +10,8 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice
 from hydra_node.protocol.jobs import deterrence, estimate, pricing
+from hydra_node.protocol.jobs.certification_timing import committee_timing, is_best_effort
 from hydra_node.protocol.jobs.estimate import ResourceEstimate
-from hydra_node.protocol.jobs.pace import clock_of, is_best_effort
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.terms import (
     BOND_DIVISOR,
@@ -107,7 +107,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
             remedy="increase the reward, or lower --rate",
         )
 
-    clock = clock_of(market.chain_id)
+    clock = committee_timing(market.chain_id)
     certifying = estimate.certification_seconds(spec, terms, clock)
     pacing = None if is_best_effort(spec, clock) else terms  # without terms, an estimate leaves out the audits
     needs, seated_needs = (
@@ -130,7 +130,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     offer = Offer(reward, fee, payment.duration or duration, window)
 
     check_training(client, offer, terms, samples)
-    deterrence.check(spec, terms, currency)
+    deterrence.check_stake(spec, terms, currency)
     return Quote(offer, terms, needs, seated_needs, pay, client.escrow.opening_fee(reward), overhead)
 
 
@@ -139,7 +139,7 @@ def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: List
     if count_auditors(client) and price.terms.stake > highest_accepted_stake(client):
         text = "validators may decline so high a stake, and the opening fee is then lost: lower --min-stake"
         report(Notice(text))
-    clock = clock_of(client.deployment.chain_id)
+    clock = committee_timing(client.deployment.chain_id)
     catch_up = estimate.catch_up_seconds(plan.spec, price.terms, plan.samples_per_s, clock)
     worst_replay = estimate.replay_window(plan.worst_step_seconds)
     needed = max(
@@ -170,12 +170,12 @@ def highest_accepted_stake(client: ChainClient) -> int:
     return int(BOND_DIVISOR * deterrence.MAX_BOND_SHARE * average)
 
 
-def _market(client: ChainClient, reward: int) -> pricing.Market:
+def _market(client: ChainClient, reward: int) -> pricing.MarketLimits:
     validators = count_auditors(client) or 1
     # A member that cannot post an accusation's bond declines. Half of the average is left for the smaller ones.
     spare_stake = max(0, validator_stake(client) - committee_collateral(client, reward))
     bond = spare_stake // validators // 2
-    return pricing.Market(
+    return pricing.MarketLimits(
         chain_id=client.deployment.chain_id,
         validators=validators,
         unit=client.currency.unit,

@@ -18,9 +18,9 @@ from hydra_node.evaluation.curve import PATIENCE
 from hydra_node.evaluation.validation_text import describe_baseline, warn_of_strong_baseline
 from hydra_node.events import Listener, Notice, Plan
 from hydra_node.models import phones
+from hydra_node.protocol.jobs.certification_timing import describe_best_effort
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import ResourceEstimate, estimate, fully_seated
-from hydra_node.protocol.jobs.pace import describe_best_effort
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance

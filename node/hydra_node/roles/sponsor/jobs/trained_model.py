@@ -25,9 +25,9 @@ from hydra_node.events import begin_stage
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.head import Certification, head_of
-from hydra_node.protocol.jobs.job import NoModelError, audit_warnings, checkpoint_limit, load_spec, pin_model
-from hydra_node.protocol.jobs.pace import describe_best_effort
+from hydra_node.protocol.jobs.certification_timing import describe_best_effort
+from hydra_node.protocol.jobs.certified_head import Certification, certified_head_of
+from hydra_node.protocol.jobs.job_files import NoModelError, audit_warnings, checkpoint_limit, load_spec, pin_model
 from hydra_node.roles.sponsor.jobs.assurance import Assurance
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve
@@ -104,7 +104,7 @@ async def find_model(
     folder = await asyncio.to_thread(RunFolder.of_job, home, client, job_id)
     try:
         last = await pin_model(client, ipfs, job_id)
-        published = (head_of(client.history, job_id).step, last)
+        published = (certified_head_of(client.history, job_id).step, last)
     except (NoModelError, settlements.ResultUnavailableError):
         if not folder.checkpoints.steps():
             raise
@@ -166,7 +166,7 @@ def _with_audit(client: ChainClient, ipfs: IpfsClient, job_id: int, trained: Tra
     """Add what the chain and the latest final round say about the steps that led to a checkpoint. Blocking."""
     history = client.history
     spec = trained.spec
-    head = head_of(history, job_id)
+    head = certified_head_of(history, job_id)
     if trained.is_final:
         result = settlements.read(ipfs, settlements.settled_rounds(history, job_id)[-1])
         warnings = audit_warnings(result, spec, trained.step)

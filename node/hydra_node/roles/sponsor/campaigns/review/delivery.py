@@ -13,7 +13,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import FileWalk
-from hydra_node.protocol.campaigns.view import written_texts
+from hydra_node.protocol.campaigns.row_view import written_texts
 
 
 def submission_number(submission_id: int) -> int:

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.campaign_manifest import CheckResult
 from hydra_node.datasets.columns import Row
-from hydra_node.protocol.campaigns.quality import ClipFault
+from hydra_node.protocol.campaigns.clip_quality import ClipFault
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState
 from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem
 

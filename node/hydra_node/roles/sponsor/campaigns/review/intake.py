@@ -23,10 +23,10 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.checks import CheckedSubmission, fetch_checks
+from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission, fetch_checks
+from hydra_node.protocol.campaigns.clip_quality import ClipMeasures, assess_clips
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.quality import ClipMeasures, doubt_clips
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
@@ -117,7 +117,7 @@ def update_doubts(ledger: ReviewStore, campaign: int) -> None:
         return
     rows = ledger.read(f"SELECT submission, item, contributor, clip {clips} ORDER BY submission, item", campaign)
     measures = [msgspec.json.decode(row["clip"], type=ClipMeasures) for row in rows]
-    doubts = doubt_clips(measures, [row["contributor"] for row in rows])
+    doubts = assess_clips(measures, [row["contributor"] for row in rows])
     update = "UPDATE items SET (doubt, fault) = (?3, ?4) WHERE submission = ?1 AND item = ?2"
     changes = [(*row[:2], round(doubt.score, 4), doubt.fault) for row, doubt in zip(rows, doubts, strict=True)]
     ledger.write(f"{update} AND (doubt, fault) IS NOT (?3, ?4)", changes)  # most doubts stay as they are

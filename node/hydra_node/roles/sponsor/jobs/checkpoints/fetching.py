@@ -16,9 +16,9 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.estimate import checkpoint_bytes
-from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.job import swarm_id
+from hydra_node.protocol.jobs.job_files import swarm_id
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.runner.checkpoints import KeptCheckpoints
@@ -65,7 +65,7 @@ class CheckpointFetcher:
     kept: KeptCheckpoints
     _was_stalled: bool = False
 
-    async def fetch_next(self, head: Head, spacing: int, *, is_over: bool) -> bool:
+    async def fetch_next(self, head: CertifiedHead, spacing: int, *, is_over: bool) -> bool:
         """Keep the next checkpoint up to `head`, if one is due, and return False if it was looked for in vain.
 
         Args:
@@ -102,10 +102,10 @@ class CheckpointFetcher:
         size = checkpoint_bytes(spec) + checkpoint_interval(spec) * vector_format(spec).width
         return TIMEOUT_SECONDS + size / spec.min_link_speed
 
-    async def _download_any(self, head: Head, steps: list[int], spacing: int) -> TrainState | None:
+    async def _download_any(self, head: CertifiedHead, steps: list[int], spacing: int) -> TrainState | None:
         def is_wanted() -> bool:  # later on, honest validators have deleted the files
             lifetime = 2 * max(spacing, checkpoint_interval(self.spec))
-            return head_of(self.client.history, self.number, final=True).step < head.step + lifetime
+            return certified_head_of(self.client.history, self.number, final=True).step < head.step + lifetime
 
         for step in dict.fromkeys(steps):
             state = await self._download(head, step, is_wanted)
@@ -128,7 +128,7 @@ class CheckpointFetcher:
                 await asyncio.gather(*map(self._journals.poll, validators.values()))
         return {step for status in self._journals.statuses.values() for step in status.states}
 
-    async def _download(self, head: Head, step: int, is_wanted: Callable[[], bool]) -> TrainState | None:
+    async def _download(self, head: CertifiedHead, step: int, is_wanted: Callable[[], bool]) -> TrainState | None:
         def rebuild(copy: Journal) -> TrainState | None:
             return copy.rebuild(self._program, step, self._certified_digest(head, step))
 
@@ -143,7 +143,7 @@ class CheckpointFetcher:
         finally:
             filesystem.discard(scratch)
 
-    def _certified_digest(self, head: Head, step: int) -> bytes:
+    def _certified_digest(self, head: CertifiedHead, step: int) -> bytes:
         certification = next(each for each in head.certifications if step <= each.certificate.step)
         if step == certification.certificate.step:
             return certification.certificate.state

@@ -14,7 +14,7 @@ from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.job import checkpoint_limit
+from hydra_node.protocol.jobs.job_files import checkpoint_limit
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
 from hydra_node.runner.stoppable import run_stoppable
 from hydra_node.system.allocator import release_freed_memory

@@ -23,9 +23,9 @@ from hydra_node.evaluation.results import Validation
 from hydra_node.events import Listener, Notice
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.job import load_spec
-from hydra_node.protocol.jobs.pace import segment_steps
+from hydra_node.protocol.jobs.certification_timing import segment_steps
+from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
+from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.roles.sponsor.jobs.checkpoints.fetching import CheckpointFetcher
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
 from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve, load_scorer
@@ -40,7 +40,7 @@ QUIET_FAILURES = 3  # in a row: a validator may just have replaced the state tha
 _log = logging.getLogger(__name__)
 
 
-def should_cancel(curve: ValidationCurve, head: Head, *, steps: int, segment: int) -> bool:
+def should_cancel(curve: ValidationCurve, head: CertifiedHead, *, steps: int, segment: int) -> bool:
     """Return whether early stopping should cancel a job of `steps` steps, which are certified `segment` at a time."""
     # Trainers work ahead of the head. If that reaches the end, the notice would delay the refund and save nothing.
     return curve.has_plateaued and head.step_limit(segment) < steps
@@ -101,7 +101,7 @@ class CurveTracker:
     @property
     def knows_best(self) -> bool:
         """Whether no better checkpoint is expected, although the job may not be settled for a long time."""
-        head = head_of(self.client.history, self.number)
+        head = certified_head_of(self.client.history, self.number)
         is_closing = self.client.history.find(RoundOpened, job_id=self.number, closing=True)
         has_last = head.step in self.folder.checkpoints.steps() and (head.step == self.spec.steps or bool(is_closing))
         return (has_last or self.has_stopped_early) and not self.folder.unmeasured(self.spec)
@@ -137,7 +137,7 @@ class CurveTracker:
             if len(folder.checkpoints.steps()) > capacity:
                 return  # measuring has fallen behind
             history = self.client.history
-            head = head_of(history, self.number, final=True)  # no reorganization can replace these steps
+            head = certified_head_of(history, self.number, final=True)  # no reorganization can replace these steps
             is_closing = history.find(RoundOpened, job_id=self.number, closing=True)
             is_over = head.step == self.spec.steps or bool(is_closing or job_state(history, self.number).canceled_at)
             spacing = checkpoint_spacing(self.spec, self.own.samples, stops_early=folder.stops_early())
@@ -157,7 +157,7 @@ class CurveTracker:
         history = self.client.history
         if not self.folder.stops_early() or job_state(history, self.number).canceled_at:
             return
-        head = head_of(history, self.number)
+        head = certified_head_of(history, self.number)
         if not should_cancel(self.folder.curve(), head, steps=self.spec.steps, segment=self.segment):
             return
         certified = [(each.certificate.step, each.timestamp) for each in history.find(Certified, job_id=self.number)]

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.campaigns import checks
-from hydra_node.protocol.campaigns.checks import CheckedItem, CheckedSubmission
+from hydra_node.protocol.campaigns import arrival_checks
+from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
 
 HONEST, DISHONEST = Mock(), Mock()
 
@@ -25,7 +25,7 @@ async def fetch(dishonest: Any, count: int = 1) -> list[CheckedSubmission]:
         first = msgspec.msgpack.decode(body)["submissions"][0]
         return Message(payload=answer(first, "") if peer is HONEST else await dishonest(first))
 
-    batches = checks.fetch_checks(Mock(node=Mock(request=request)), [DISHONEST, HONEST], 1, range(count))
+    batches = arrival_checks.fetch_checks(Mock(node=Mock(request=request)), [DISHONEST, HONEST], 1, range(count))
     return [check async for batch in batches for check in batch]
 
 
@@ -50,6 +50,6 @@ async def test_a_validator_that_trickles_its_checks_loses_its_turn(monkeypatch: 
         await asyncio.sleep(0.02)
         return answer(submission, "slow")
 
-    monkeypatch.setattr(checks, "TURN_SECONDS", 0.05, raising=False)
+    monkeypatch.setattr(arrival_checks, "TURN_SECONDS", 0.05, raising=False)
     found = await fetch(dishonest, count=10)
     assert len(found) == 10 and sum(check.items[0].reason == "slow" for check in found) <= 3

@@ -14,8 +14,8 @@ from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
 from hydra_node.datasets.readers import ReadOptions, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import wanted_classes, wanted_conditions, wanted_names
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.wanted_groups import wanted_classes, wanted_conditions, wanted_names
 
 BYTES_PER_CHARACTER = 3
 """The UTF-8 bytes per character of Tamil, Amharic, Chinese and nearly every other living script."""
@@ -72,7 +72,7 @@ def infer_columns(
     return tuple(columns)
 
 
-def located_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, items.Item]]:
+def table_to_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, items.Item]]:
     """Convert a table to a campaign's items, each with its file and row.
 
     Columns and classes are matched by name, and images are shrunk. A row with too long a text, name or recording is
@@ -113,8 +113,8 @@ def located_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, it
     return found
 
 
-def complete_items(table: Table, view: RowView) -> list[tuple[str, items.Item]]:
-    """Return the `located_items` of a reference set or a submission.
+def nonblank_items(table: Table, view: RowView) -> list[tuple[str, items.Item]]:
+    """Return the `table_to_items` of a reference set or a submission.
 
     Items with a blank text are reported and left out, since validators would refuse them after the fee is paid.
 
@@ -123,7 +123,7 @@ def complete_items(table: Table, view: RowView) -> list[tuple[str, items.Item]]:
     """
     kept = []
     blank = []
-    for where, item in located_items(table, view.columns):
+    for where, item in table_to_items(table, view.columns):
         if view.is_well_formed(item):
             kept.append((where, item))
         else:

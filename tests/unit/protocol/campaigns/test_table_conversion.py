@@ -14,8 +14,8 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.gateway.data import uploads
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns, nonblank_items
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
 from tests.support.submissions import read_items
 
@@ -148,7 +148,7 @@ def test_a_blank_text_is_left_out_before_validators_could_refuse_it(tmp_path, ca
     files = {"a.csv": f"text,label\nhello,cat\n{blank},cat\nbye,dog\n"}
     with open_table(write_files(tmp_path, files), ReadOptions(), print) as table:
         view = RowView(infer_columns(table))
-        assert [view.text(item) for _, item in complete_items(table, view)] == ["hello", "bye"]
+        assert [view.text(item) for _, item in nonblank_items(table, view)] == ["hello", "bye"]
     assert "line 3, whose text is blank" in capsys.readouterr().out
 
 

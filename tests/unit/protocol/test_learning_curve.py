@@ -5,7 +5,7 @@ import math
 import msgspec
 import pytest
 
-from hydra_node.protocol.curves import MAX_POINTS, Curve, Point, StepMetrics, extend, to_fixed
+from hydra_node.protocol.learning_curve import MAX_POINTS, Curve, Point, StepMetrics, extend, to_fixed
 
 
 def test_a_long_job_has_a_bounded_curve_that_ends_at_its_last_step() -> None:

@@ -7,9 +7,9 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import describe_groups
-from hydra_node.protocol.campaigns.reading import infer_columns
-from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.table_conversion import infer_columns
+from hydra_node.protocol.campaigns.wanted_groups import find_groups, parse_wants
 from hydra_node.roles.sponsor.campaigns.reference import note_wants
 from tests.support.ipfs.datasets import picture, write_files
 

@@ -151,7 +151,9 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
     await asyncio.to_thread(client.history.refresh)
     rounds = settlements.settled_rounds(client.history, job_id)
     if rounds:
-        with settlements.fetching_result(client.history, job_id, f"the result that would name job {job_id}'s model"):
+        with settlements.explain_missing_result(
+            client.history, job_id, f"the result that would name job {job_id}'s model"
+        ):
             document = await asyncio.to_thread(settlements.read, ipfs, rounds[-1])
         if document.model:
             return Cid.parse(document.model)
@@ -192,7 +194,7 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         size = sum(file.size for file in program_files(ipfs, spec))
         pin(ipfs, Cid.parse(spec.program), with_links(size), tag, "program")
 
-    with settlements.fetching_result(
+    with settlements.explain_missing_result(
         client.history, job_id, f"job {job_id} has the certified model {checkpoint}, but it"
     ):
         await asyncio.to_thread(download)

@@ -1,7 +1,7 @@
 """Which prompts a contributor should answer next.
 
 Nobody hands out or reserves prompts. The validators hold the submissions, so they count the answers, and tell anybody
-one byte for each prompt (protocol `counts/1/CAMPAIGN`). A gateway then calls `most_needed`,
+one byte for each prompt (protocol `counts/1/CAMPAIGN`). A gateway then calls `most_needed_prompts`,
 without reading anybody's submission. The result is advice: an answer to any posted prompt is paid alike.
 
 A recognizer must be tested on new voices that read new sentences. So every tenth invited person is a *test speaker*,
@@ -68,7 +68,7 @@ def count_answers(posted: Sequence[bytes], answers: Iterable[Answers], contribut
     return bytes(map(count, posted))
 
 
-class ReaderPlace(NamedTuple):
+class PromptAssignment(NamedTuple):
     """What keeps a contributor apart from those whose answers it cannot see yet.
 
     Attributes:
@@ -90,14 +90,14 @@ class ReaderPlace(NamedTuple):
         return cls(start, is_test_speaker=rank % round(1 / DEFAULT_SHARE) == MIN_SPEAKERS - 1)
 
 
-def most_needed(
-    counts: bytes, place: ReaderPlace, count: int, passed: Collection[int] = (), test_indices: Collection[int] = ()
+def most_needed_prompts(
+    counts: bytes, place: PromptAssignment, count: int, passed: Collection[int] = (), test_indices: Collection[int] = ()
 ) -> list[int]:
     """Return the indices of the prompts that a contributor should answer next, the most needed first.
 
     Args:
         counts: The result of `count_answers` for the contributor.
-        place: The result of `place_of` for the contributor.
+        place: The result of `assignment_of` for the contributor.
         count: The most prompts to return.
         passed: Further prompts to leave out, such as those that it has skipped.
         test_indices: The sentences that are kept for testing. A contributor gets those of the other part only when
@@ -115,7 +115,7 @@ def most_needed(
     return order[:count]
 
 
-def place_of(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> ReaderPlace:
+def assignment_of(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> PromptAssignment:
     """Return the place of a contributor. Invitations are evenly spaced, and a stranger's follows from its address.
 
     `link_key` is the address of the key in the contributor's link, if any.
@@ -124,9 +124,9 @@ def place_of(history: EventStore, campaign: int, contributor: str, link_key: str
     used = keys_used_by(history, campaign, contributor)
     for key in (link_key, contributor, *used):
         if key in ranks:
-            return ReaderPlace.of_invitation(ranks[key], len(ranks))
+            return PromptAssignment.of_invitation(ranks[key], len(ranks))
     digest = hashlib.sha256(f"{campaign} {contributor.lower()}".encode()).digest()
-    return ReaderPlace(int.from_bytes(digest[:4]) / 2**32)
+    return PromptAssignment(int.from_bytes(digest[:4]) / 2**32)
 
 
 def _add_ranks(previous: dict[str, int], new: Sequence[Invited]) -> dict[str, int]:
@@ -140,10 +140,10 @@ _RANKS: Fold[dict[str, int]] = Fold((Invited,), {}, _add_ranks)
 
 
 @contextlib.contextmanager
-def serve_counts(
+def serve_answer_counts(
     host: Host, campaign: int, posted: Sequence[bytes], read_answers: Callable[[], Iterable[Answers]]
 ) -> Iterator[None]:
-    """Answer `fetch_counts` as a validator while the context is active. `read_answers` is called in a thread."""
+    """Answer `fetch_answer_counts` as a validator while the context is active. `read_answers` is called in a thread."""
     serving = HandlerThreads("counts", host.node.subnet, threads=1)
 
     async def respond(peer: PeerId, message: Message) -> Message:
@@ -157,7 +157,7 @@ def serve_counts(
         unregister()
 
 
-async def fetch_counts(
+async def fetch_answer_counts(
     host: Host, validators: Iterable[PeerId], campaign: int, contributor: str, total: int
 ) -> bytes | None:
     """Ask a campaign's `validators` for the counts of its `total` prompts. Return None if none of them answers."""

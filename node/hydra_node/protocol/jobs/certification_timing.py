@@ -25,7 +25,7 @@ PARALLEL_SEGMENTS = 64
 """The number of segments that a voter downloads at once."""
 
 
-class Clock(NamedTuple):
+class CommitteeTiming(NamedTuple):
     """The intervals and timeouts that all committees on a chain use.
 
     Attributes:
@@ -50,7 +50,7 @@ class Clock(NamedTuple):
     polling_seconds: float = 0
 
 
-PUBLIC_CLOCK = Clock(
+PUBLIC_TIMING = CommitteeTiming(
     certify_seconds=600,
     min_stall_seconds=900,
     accuse_seconds=60,
@@ -60,7 +60,7 @@ PUBLIC_CLOCK = Clock(
     seat_seconds=420,
     polling_seconds=2 * PUBLIC_INTERVALS.working,  # a lagging node may answer the first poll
 )
-HOSTED_CLOCK = Clock(
+HOSTED_TIMING = CommitteeTiming(
     certify_seconds=30,
     min_stall_seconds=180,
     accuse_seconds=0,  # the host's validator is the whole committee, so nobody else has to see an accusation
@@ -68,26 +68,26 @@ HOSTED_CLOCK = Clock(
     application_seconds=5,
     seat_seconds=120,
 )
-DEVNET_CLOCK = Clock(certify_seconds=30, min_stall_seconds=60, accuse_seconds=2, link_speed=50e6)
+DEVNET_TIMING = CommitteeTiming(certify_seconds=30, min_stall_seconds=60, accuse_seconds=2, link_speed=50e6)
 
 
-def clock_of(chain_id: int) -> Clock:
+def committee_timing(chain_id: int) -> CommitteeTiming:
     """Return a chain's clock. On a devnet, gas is free, blocks come at once, and there are no strangers.
 
     The same holds on a hosted network, but its members are on home links.
     """
     if chain_id == HOSTED_CHAIN:
-        return HOSTED_CLOCK
-    return DEVNET_CLOCK if chain_id in LOCAL_CHAINS else PUBLIC_CLOCK
+        return HOSTED_TIMING
+    return DEVNET_TIMING if chain_id in LOCAL_CHAINS else PUBLIC_TIMING
 
 
-def is_best_effort(spec: TrainingSpec, clock: Clock) -> bool:
+def is_best_effort(spec: TrainingSpec, clock: CommitteeTiming) -> bool:
     """Return whether a job's validator replays as many steps as it has time for, and never makes trainers wait.
 
     That holds on a hosted network, for every audit rate other than 0 and 1. The rate's value then plays no part.
     A crowd would otherwise wait for the host's one machine, to protect credits that cost nothing.
     """
-    return clock == HOSTED_CLOCK and 0 < spec.audit_rate < 1
+    return clock == HOSTED_TIMING and 0 < spec.audit_rate < 1
 
 
 def describe_best_effort(spec: TrainingSpec, chain_id: int, result: SettlementDocument | None = None) -> str:
@@ -95,7 +95,7 @@ def describe_best_effort(spec: TrainingSpec, chain_id: int, result: SettlementDo
 
     The text is empty unless `is_best_effort` holds for the job.
     """
-    if not is_best_effort(spec, clock_of(chain_id)):
+    if not is_best_effort(spec, committee_timing(chain_id)):
         return ""
     replays = "replays as many steps as it has time for, and reports their share when the job ends"
     if result and result.steps and result.replayed_steps is not None:
@@ -103,7 +103,7 @@ def describe_best_effort(spec: TrainingSpec, chain_id: int, result: SettlementDo
     return f"The host's validator {replays}. That does not exclude a false step, or ensure that cheating loses credits."
 
 
-def application_seconds(spec: TrainingSpec, clock: Clock, duration: int) -> float:
+def application_seconds(spec: TrainingSpec, clock: CommitteeTiming, duration: int) -> float:
     """Return how long after the start of a job of `duration` seconds trainers may join for its first roster.
 
     An honest trainer downloads and checks the model first. One that skips this must not have the lots to itself.

@@ -6,7 +6,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from hydra_node.protocol.campaigns.quality import ClipFault, ClipMeasures, doubt_clips
+from hydra_node.protocol.campaigns.clip_quality import ClipFault, ClipMeasures, assess_clips
 
 FAULTS = {
     ClipFault.SILENCE: {"level": -75.0, "above_noise": 2.0, "fit": 0.0},
@@ -36,7 +36,7 @@ def voice(count: int, seed: int, pace=0.06, fit=3.5, above_noise=35.0, volume=0.
 
 def doubts_beside_others(clips: list[ClipMeasures]):
     """Return the doubts about one speaker's clips, and about those of three ordinary speakers."""
-    doubts = doubt_clips([*clips, *voice(150, seed=9)], ["own"] * len(clips) + ["a", "b", "c"] * 50)
+    doubts = assess_clips([*clips, *voice(150, seed=9)], ["own"] * len(clips) + ["a", "b", "c"] * 50)
     return doubts[: len(clips)], doubts[len(clips) :]
 
 
@@ -53,8 +53,8 @@ def test_faulty_clips_come_first_with_their_reason_however_many_a_speaker_has(fa
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_first_clip_of_a_campaign_is_judged(fault):
     [good] = voice(1, seed=1)
-    assert doubt_clips([good], [""])[0].fault is ClipFault.NONE
-    assert doubt_clips([good.replace(**FAULTS[fault])], [""])[0].fault is fault
+    assert assess_clips([good], [""])[0].fault is ClipFault.NONE
+    assert assess_clips([good.replace(**FAULTS[fault])], [""])[0].fault is fault
 
 
 @pytest.mark.parametrize(
@@ -78,10 +78,10 @@ def test_a_clip_unlike_its_speakers_others_is_an_outlier(change):
 
 
 def test_without_a_model_no_sentence_is_doubted():
-    ordinary, empty = doubt_clips([ClipMeasures(seconds=3), ClipMeasures(seconds=0)], ["a", "a"])
+    ordinary, empty = assess_clips([ClipMeasures(seconds=3), ClipMeasures(seconds=0)], ["a", "a"])
     assert (ordinary.score, ordinary.fault) == (pytest.approx(0, abs=0.01), ClipFault.NONE)
     assert (empty.score, empty.fault) == (pytest.approx(1, abs=0.02), ClipFault.SILENCE)
-    assert doubt_clips([], []) == []
+    assert assess_clips([], []) == []
 
 
 @pytest.mark.parametrize("field", ["seconds", "seconds_per_letter", "level", "clipped", "fit"])
@@ -95,6 +95,6 @@ def test_a_validator_cannot_send_an_unbounded_measure(field, value):
 def test_fifty_hours_are_judged_within_a_second(speakers):
     measures, names = voice(100, seed=1) * 360, [str(number % speakers) for number in range(36_000)]
     started = time.process_time()
-    doubts = doubt_clips(measures, names)
+    doubts = assess_clips(measures, names)
     assert time.process_time() - started < 1
     assert all(0 <= doubt.score <= 1 for doubt in doubts)

@@ -24,7 +24,7 @@ from hydra_node.datasets.cells import is_open
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.readers import values
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.system.schema import Document
 
 MAX_WANTS, MAX_CONDITIONS = 32, 8

@@ -20,13 +20,13 @@ import numpy as np
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns import languages
-from hydra_node.protocol.campaigns.coverage import distinct
+from hydra_node.protocol.campaigns.coverage import distinct_items
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.row_view import RowView
 
 UNCHECKED_PERCENT = 50
 """The most that strangers' unchecked items earn together, in percent of the budget, as in the registry."""
-MIN_TAKES = 3
+MIN_RECORDINGS_PER_CLASS = 3
 """The recordings of a transcript that the reference needs for it to be a class."""
 OTHER_TRANSCRIPT = 0
 """The class of all remaining transcripts. Its items are unchecked."""
@@ -37,7 +37,7 @@ _SAMPLE = 1024  # texts
 
 
 @dataclass(frozen=True, slots=True)
-class Abstention:
+class UncheckedCases:
     """The classes and languages of a campaign whose items are accepted unchecked.
 
     Attributes:
@@ -55,7 +55,7 @@ class Abstention:
         """Find them for a well-formed reference set and the `declared` languages."""
         if view.modality == "audio":
             return cls((OTHER_TRANSCRIPT,), ())
-        known = in_random_order(view, reference)
+        known = sorted_by_digest(view, reference)
         labels = view.labels(known)
         counts = np.bincount(labels, minlength=view.classes)
         # Beside a hundred examples of the other classes, a classifier overlooks ten. Beside ten, it does not.
@@ -67,19 +67,19 @@ class Abstention:
         system_prompts = frozenset(text for item in reference for text in view.system_prompts(item))
         return cls(rare, tuple(dict.fromkeys([*own, *declared])), system_prompts)
 
-    def is_partly_unread(self, view: RowView, item: Item) -> bool:
+    def has_unchecked_part(self, view: RowView, item: Item) -> bool:
         """Return whether a job would train on a part of a well-formed item that no signal judges."""
         return bool(view.unchecked_columns) or not view.system_prompts(item) <= self.system_prompts
 
 
-def is_too_small(view: RowView, reference: Sequence[Item]) -> bool:
+def is_reference_too_small(view: RowView, reference: Sequence[Item]) -> bool:
     """Return whether no signal can learn from a reference. Only a campaign with prompts may have such a one."""
-    return len(distinct(view, reference)) < MIN_REFERENCE
+    return len(distinct_items(view, reference)) < MIN_REFERENCE
 
 
-def in_random_order(view: RowView, reference: Sequence[Item]) -> list[Item]:
+def sorted_by_digest(view: RowView, reference: Sequence[Item]) -> list[Item]:
     """Return the distinct items sorted by hash. Any part is then a fair sample, whatever the sponsor's order."""
-    return sorted(distinct(view, reference), key=view.content_digest)
+    return sorted(distinct_items(view, reference), key=view.content_digest)
 
 
 def transcript_of(view: RowView, item: Item) -> str:
@@ -89,8 +89,8 @@ def transcript_of(view: RowView, item: Item) -> str:
 
 def transcript_classes(view: RowView, reference: Sequence[Item]) -> dict[str, int]:
     """Return the class, from 1, of each transcript that recurs. There are none unless two can be told apart."""
-    takes = Counter(sorted(transcript_of(view, item) for item in distinct(view, reference)))
-    recurring = [text for text, count in takes.most_common(_MAX_CLASSES) if count >= MIN_TAKES]
+    takes = Counter(sorted(transcript_of(view, item) for item in distinct_items(view, reference)))
+    recurring = [text for text, count in takes.most_common(_MAX_CLASSES) if count >= MIN_RECORDINGS_PER_CLASS]
     if len(recurring) < 2:
         return {}
     return {text: label for label, text in enumerate(recurring, OTHER_TRANSCRIPT + 1)}

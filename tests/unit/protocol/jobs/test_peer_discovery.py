@@ -14,9 +14,9 @@ from hydra_node.chain.enums import Role
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.protocol.jobs import rendezvous
+from hydra_node.protocol.jobs import peer_discovery
+from hydra_node.protocol.jobs.peer_discovery import announced_peers
 from hydra_node.protocol.jobs.registration import sign_binding
-from hydra_node.protocol.jobs.rendezvous import announced_peers
 from tests.support.events import FakeHistory, fast_poller, make_event
 
 CHAIN, REGISTRY = 7, "0x" + "ab" * 20
@@ -81,12 +81,12 @@ def test_announcement_requires_stake_and_valid_binding() -> None:
 
 async def test_a_node_with_contacts_follows_a_peer_to_its_new_address(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its contacts may all be gone, or be cut off like itself from the peers that have restarted on other ports."""
-    monkeypatch.setattr(rendezvous, "REDIAL_SECONDS", 0.01)
+    monkeypatch.setattr(peer_discovery, "REDIAL_SECONDS", 0.01)
     client = client_with(["ada"], bound("ada", Identity.generate()), announcement("ada"))
     entries = asyncio.Queue[list[PeerAddress]]()
     dht = SimpleNamespace(contacts=["stale"], wait_first_attempt=AsyncMock())
     node = SimpleNamespace(dht=dht, peer_id="own", host="192.0.2.8", set_extra_bootstrap=entries.put_nowait)
-    async with asyncio.timeout(10), rendezvous.discover_peers(cast(PeerNode, node), client):
+    async with asyncio.timeout(10), peer_discovery.discover_peers(cast(PeerNode, node), client):
         assert (await entries.get())[0].port == 4001
         cast(FakeHistory, client.history).emit(PeerAnnounced, wallet="ada", host=HOST, port=4002)
         while (await entries.get())[0].port != 4002:

@@ -23,7 +23,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.campaigns.quality import ClipMeasures
+from hydra_node.protocol.campaigns.clip_quality import ClipMeasures
 from hydra_node.protocol.campaigns.scores import MAX_ITEMS
 from hydra_node.system.schema import Document
 
@@ -43,7 +43,7 @@ class CheckedItem(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     Attributes:
         reason: Why the validator would reject the item, such as "near-duplicate", or "" if it would accept the item.
         anomaly: How unlike the reference the item is, according to the anomaly detector. It is 0 without a detector.
-        clip: The measures of a recording, for `quality.doubt_clips`. Other items and malformed ones have none.
+        clip: The measures of a recording, for `quality.assess_clips`. Other items and malformed ones have none.
     """
 
     reason: Annotated[str, Meta(max_length=100)]

@@ -76,7 +76,7 @@ class ClipFault(StrEnum):
     OUTLIER = auto()
 
 
-class ClipDoubt(NamedTuple):
+class ClipAssessment(NamedTuple):
     """A recording's `score`, from 0 for an ordinary clip to 1 for a certain fault, and its likeliest `fault`.
 
     The fault is `NONE` unless the evidence is strong enough to tell a person, which takes a score of at least 0.5.
@@ -123,7 +123,7 @@ _KNOWN_SPEAKER = 5  # clips, from which one of them can be an outlier
 _OUTLIER_WEIGHT = 0.5  # people change rooms, and an odd clip is more often usable than a clip with a known fault
 
 
-def doubt_clips(measures: Sequence[ClipMeasures], speakers: Sequence[str]) -> list[ClipDoubt]:
+def assess_clips(measures: Sequence[ClipMeasures], speakers: Sequence[str]) -> list[ClipAssessment]:
     """Return the doubt about each of a campaign's recordings. The result does not depend on their order.
 
     Args:
@@ -146,7 +146,9 @@ def doubt_clips(measures: Sequence[ClipMeasures], speakers: Sequence[str]) -> li
     is_convincing[ClipFault.WRONG_SENTENCE] &= np.array([_fits_by_chance(clip) for clip in measures])
     reasons = np.select(list(is_convincing.values()), range(1, len(evidence) + 1))
     faults = [ClipFault.NONE, *evidence]
-    return [ClipDoubt(score, faults[reason]) for score, reason in zip(scores.tolist(), reasons.tolist(), strict=True)]
+    return [
+        ClipAssessment(score, faults[reason]) for score, reason in zip(scores.tolist(), reasons.tolist(), strict=True)
+    ]
 
 
 def _fits_by_chance(clip: ClipMeasures) -> bool:

@@ -20,8 +20,8 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
-from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.documents import campaign_terms
+from hydra_node.protocol.campaigns.unchecked_cases import UNCHECKED_PERCENT
 
 _EXPIRIES_PER_TRANSACTION = 100
 
@@ -86,7 +86,7 @@ def reveal_deadline(history: EventStore, commit: Committed) -> int:
     return max(one_window_later, job.work_end) if history.is_hosted else one_window_later
 
 
-def has_place(history: EventStore, commit: Committed) -> bool:
+def is_queued(history: EventStore, commit: Committed) -> bool:
     """Return whether a commitment will be scored, provided that it is revealed in the time that it has left."""
     if history.find(Revoked, submission_id=commit.submission_id, deferred=False):
         return False
@@ -102,17 +102,17 @@ def wanted_items(history: EventStore, campaign: int) -> int:
 
 def free_items(history: EventStore, campaign: int) -> int:
     """Return how many items the next place can be guaranteed. The registry agrees after `expire_overdue`."""
-    queued = placed_items(history, campaign, ZERO_ADDRESS) + invited_items(history, campaign).total()
+    queued = queued_items(history, campaign, ZERO_ADDRESS) + invited_items(history, campaign).total()
     return max(0, wanted_items(history, campaign) - queued)
 
 
 def free_unchecked_items(history: EventStore, campaign: int) -> int:
     """Return how many unchecked items fit under the cap for strangers, even if all earlier ones are unchecked too."""
     cap = wanted_items(history, campaign) * UNCHECKED_PERCENT // 100
-    return max(0, cap - placed_items(history, campaign, ZERO_ADDRESS))
+    return max(0, cap - queued_items(history, campaign, ZERO_ADDRESS))
 
 
-def placed_items(history: EventStore, campaign: int, invitation: str) -> int:
+def queued_items(history: EventStore, campaign: int, invitation: str) -> int:
     """Return the items of the commitments that have a place under an invitation's key. Strangers' key is zero."""
     overdue = sum(each.item_count for each in _overdue(history, campaign) if each.invitation == invitation)
     return intake_of(history, campaign).standing_items[invitation] - overdue

@@ -35,7 +35,7 @@ class Certification(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class CertifiedHead:
     """All moves of a job's committee so far. Trainers are named by their wallets.
 
     Attributes:
@@ -85,7 +85,7 @@ class Head:
         """The trainers that the committee has convicted. Only a final round slashes them."""
         return frozenset(wallet for restart in self.restarts for wallet in restart.launch.expelled)
 
-    def is_level_with(self, other: "Head") -> bool:
+    def is_level_with(self, other: "CertifiedHead") -> bool:
         """Return whether another head has the same launches and step, as it does if only seatings lie between them."""
         return self.restarts == other.restarts and self.step == other.step
 
@@ -104,7 +104,9 @@ class Head:
         return self.step + LEAD_SEGMENTS * segment_steps
 
 
-def head_of(history: EventStore, job_id: int, before: ContractEvent | None = None, *, final: bool = False) -> Head:
+def certified_head_of(
+    history: EventStore, job_id: int, before: ContractEvent | None = None, *, final: bool = False
+) -> CertifiedHead:
     """Return a job's head as of the last refresh of `history`, or just `before` one of its events.
 
     With `final`, only moves count that no reorganization of the chain can take back.
@@ -112,7 +114,7 @@ def head_of(history: EventStore, job_id: int, before: ContractEvent | None = Non
     return history.fold(_HEAD, before=before, final=final, job_id=job_id)
 
 
-def _advance(head: Head, moves: Sequence[Certified | Restarted | Seated]) -> Head:
+def _advance(head: CertifiedHead, moves: Sequence[Certified | Restarted | Seated]) -> CertifiedHead:
     restarts = list(head.restarts)
     certifications = list(head.certifications)
     step = head.step
@@ -123,7 +125,7 @@ def _advance(head: Head, moves: Sequence[Certified | Restarted | Seated]) -> Hea
             certifications.append(Certification(move.launch, step, move.certificate, move.signers))
             step = move.certificate.step
     seatings = head.seatings + sum(isinstance(move, Seated) for move in moves)
-    return Head(tuple(restarts), tuple(certifications), moves[-1].link, seatings)
+    return CertifiedHead(tuple(restarts), tuple(certifications), moves[-1].link, seatings)
 
 
-_HEAD = Fold((Certified, Restarted, Seated), Head(), _advance)
+_HEAD = Fold((Certified, Restarted, Seated), CertifiedHead(), _advance)

@@ -1,6 +1,11 @@
 """Everybody gets the prompts that are most needed."""
 
-from hydra_node.protocol.campaigns.assignment import Answers, ReaderPlace, count_answers, most_needed
+from hydra_node.protocol.campaigns.prompt_assignment import (
+    Answers,
+    PromptAssignment,
+    count_answers,
+    most_needed_prompts,
+)
 
 
 def answers(contributor: str, *prompts: int, is_invited: bool = True) -> Answers:
@@ -8,8 +13,8 @@ def answers(contributor: str, *prompts: int, is_invited: bool = True) -> Answers
 
 
 def next_prompts(total: int, given: list[Answers], contributor: str, start: float, count: int) -> list[int]:
-    return most_needed(
-        count_answers([b"%d" % each for each in range(total)], given, contributor), ReaderPlace(start), count
+    return most_needed_prompts(
+        count_answers([b"%d" % each for each in range(total)], given, contributor), PromptAssignment(start), count
     )
 
 
