@@ -18,13 +18,13 @@ from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Scored
 from hydra_node.protocol.access import describe_readers
-from hydra_node.protocol.campaigns.unchecked_cases import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.languages import find_foreign_languages
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
-from hydra_node.protocol.campaigns.table_conversion import nonblank_items
-from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
+from hydra_node.protocol.campaigns.table_conversion import nonblank_items
+from hydra_node.protocol.campaigns.unchecked_cases import UNCHECKED_PERCENT
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import Admission, find_admission, redemption_message
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items

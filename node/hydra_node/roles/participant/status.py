@@ -20,16 +20,16 @@ from hydra_node.events import Listener, Note
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
+from hydra_node.protocol.campaigns.budget_queue import free_items, wanted_items
 from hydra_node.protocol.campaigns.coverage import Coverage, GroupCounts, campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitations
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.budget_queue import free_items, wanted_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
-from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.certification_timing import describe_best_effort
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.protocol.terms import finality_seconds
