@@ -16,8 +16,9 @@ def offline_ipfs(data_dir: Path) -> Iterator[IpfsClient]:
     """Serve a node's block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
     server = KuboRpcServer(BlockStore(data_dir / "store"))
     with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
-        runner.run(server.start())
-        stack.callback(lambda: runner.run(server.close()))
+        running = contextlib.AsyncExitStack()
+        runner.run(running.enter_async_context(server))
+        stack.callback(lambda: runner.run(running.aclose()))
         loop = runner.get_loop()
         stack.enter_context(ThreadPoolExecutor(1)).submit(loop.run_forever)
         stack.callback(loop.call_soon_threadsafe, loop.stop)

@@ -29,7 +29,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import MAX_CONNECTIONS, KuboRpcServer
-from tests.support.ipfs.files import import_file
+from tests.support.ipfs.files import import_file, import_with_wrapped_leaves
 from tests.support.ipfs.server import serving
 
 
@@ -129,7 +129,7 @@ def test_oversized_content_is_rejected(client):
 
 def test_cidv0_content_is_verified_block_by_block(client, store):
     data = os.urandom(CHUNK_BYTES * 2 + 1)
-    entry = unixfs.import_stream(io.BytesIO(data), store.put, raw_leaves=False, version=0)
+    entry = import_with_wrapped_leaves(data, store.put, version=0)
     assert str(entry.cid).startswith("Qm")
     assert client.cat(entry.cid) == data
 
@@ -267,12 +267,7 @@ def test_slow_transfer_outlasts_the_timeout_while_it_progresses(tmp_path, store,
     assert len(store.present_sizes([cid])) == 13
 
 
-def test_expired_transfer_is_abandoned(client):
-    with pytest.raises(ContentNotFoundError, match="deadline"):
-        client.cat(client.add(os.urandom(2 * CHUNK_BYTES)), expired=lambda: True)
-
-
-def test_truncated_cat_raises_and_logs_one_line(tmp_path, store, caplog):
+def test_cat_raises_if_the_last_block_is_missing(tmp_path, store):
     data = os.urandom(CHUNK_BYTES * 40)
     far, cid = _peer(tmp_path, data)
     last = Cid.of(Multicodec.RAW, data[-CHUNK_BYTES:])
@@ -286,9 +281,6 @@ def test_truncated_cat_raises_and_logs_one_line(tmp_path, store, caplog):
         with pytest.raises(ContentNotFoundError):
             client.cat(cid)
         assert client.add(b"alive")
-    logged = [record for record in caplog.records if record.levelname != "DEBUG"]
-    assert [record.getMessage() for record in logged] == [f"cat {cid} aborted: the peer left: not found"]
-    assert not any(record.exc_info for record in logged)
 
 
 def test_corrupt_block_is_repaired_from_a_peer(tmp_path, store):
@@ -331,12 +323,12 @@ def test_requests_without_the_password_are_rejected(server):
 @pytest.mark.parametrize(
     "path",
     [
-        "cat",
-        "cat?arg=nonsense",
-        "cat?arg=",
-        "cat?arg=/ipfs/",
-        "cat?arg=bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku&offset=-1",
-        "cat?arg=x&timeout=soon",
+        "block/get",
+        "block/get?arg=nonsense",
+        "block/get?arg=",
+        "block/get?arg=/ipfs/",
+        "block/get?arg=bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku&offset=-1",
+        "block/get?arg=x&timeout=soon",
         "block/put?cid-codec=git",
         "block/put?mhtype=md5",
         "block/put",
@@ -422,7 +414,7 @@ def test_idle_connections_do_not_block_the_server(server, client):
 
 def test_listing_a_directory_downloads_a_bounded_amount(client, monkeypatch):
     """A sponsor hides data in the root blocks of its program's files, which validators list before they accept."""
-    entry = unixfs.import_stream(io.BytesIO(bytes(CHUNK_BYTES)), client.put_block, raw_leaves=False)
+    entry = import_with_wrapped_leaves(bytes(CHUNK_BYTES), client.put_block)
     root = unixfs.put_directory({str(name): entry for name in range(200)}, client.put_block).cid
     fetch = mock.Mock(wraps=client.block)
     monkeypatch.setattr(client, "block", fetch)

@@ -33,6 +33,7 @@ from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs
 from hydra_validator.scoring.report import verify
 from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
+from tests.support.ipfs.files import import_with_wrapped_leaves
 from tests.support.training.pretrained import save_model
 from tests.support.validator.campaigns import HONEST_PRICES, SALT, commit_for, open_campaign
 from tests.support.validator.sponsor import Sponsor
@@ -193,7 +194,8 @@ async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(
         form_committee(client, campaign.id)
         data = campaign.data()
         cids = (
-            unixfs.import_stream(io.BytesIO(data.payload), host.store.put, raw_leaves=raw).cid for raw in (True, False)
+            unixfs.import_stream(io.BytesIO(data.payload), host.store.put).cid,
+            import_with_wrapped_leaves(data.payload, host.store.put).cid,
         )
         committed = await campaign.commit(client, [data.reveal_args(str(cid)) for cid in cids])
         await campaign.reveal(client, committed)
@@ -259,7 +261,10 @@ async def test_submissions_are_checked_while_a_campaign_is_open_and_after_a_rest
 
         async def submit_and_check(*, raw_leaves: bool) -> CheckedSubmission:
             """Start a new judge, as after a restart, and return its check of a new submission."""
-            cid = unixfs.import_stream(io.BytesIO(data.payload), host.store.put, raw_leaves=raw_leaves).cid
+            if raw_leaves:
+                cid = unixfs.import_stream(io.BytesIO(data.payload), host.store.put).cid
+            else:
+                cid = import_with_wrapped_leaves(data.payload, host.store.put).cid
             committed = await campaign.commit(client, [data.reveal_args(str(cid))])
             await campaign.reveal(client, committed)
             client.history.refresh()

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 
 from hydra_node.ipfs.kubo.server import KuboRpcServer
 
@@ -14,12 +14,13 @@ def serving(store, fetch=None):
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     server = KuboRpcServer(store, fetch)
+    running = AsyncExitStack()
     try:
-        asyncio.run_coroutine_threadsafe(server.start(), loop).result(10)
+        asyncio.run_coroutine_threadsafe(running.enter_async_context(server), loop).result(10)
         try:
             yield server
         finally:
-            asyncio.run_coroutine_threadsafe(server.close(), loop).result(10)
+            asyncio.run_coroutine_threadsafe(running.aclose(), loop).result(10)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join(10)

@@ -18,6 +18,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job_files import pin
 from hydra_node.protocol.jobs.segments import store_evidence
 from hydra_validator.committee.files import read_file
+from tests.support.ipfs.files import import_with_wrapped_leaves
 from tests.support.ipfs.server import serving
 
 LIMIT = 2 * unixfs.CHUNK_BYTES
@@ -37,8 +38,8 @@ class Author:
         self.blocks[cid] = data
         return cid
 
-    def file(self, data: bytes, **layout: Any) -> Cid:
-        return unixfs.import_stream(io.BytesIO(data), self.blocks.__setitem__, **layout).cid
+    def file(self, data: bytes) -> Cid:
+        return unixfs.import_stream(io.BytesIO(data), self.blocks.__setitem__).cid
 
     def node(self, *children: Cid, size: int = 1, padding: int = 0) -> Cid:
         """Return a file that declares `size` bytes for each child."""
@@ -73,7 +74,7 @@ FILES: dict[str, tuple[Callable[[Author], Cid], type[HydraError] | None]] = {
     "repeated blocks + 1": (lambda eve: eve.file(bytes(LIMIT + 1)), TooLargeError),
     "one block": (lambda eve: eve.block(noise(LIMIT)), None),
     "one block + 1": (lambda eve: eve.block(noise(LIMIT + 1)), TooLargeError),
-    "version 0": (lambda eve: eve.file(noise(LIMIT), raw_leaves=False, version=0), None),
+    "version 0": (lambda eve: import_with_wrapped_leaves(noise(LIMIT), eve.blocks.__setitem__, version=0).cid, None),
     "the most blocks": (lambda eve: eve.node(*[eve.block(b"a")] * 5), None),
     "the most blocks + 1": (lambda eve: eve.node(*[eve.block(b"a")] * 6), TooLargeError),
     "padded": (lambda eve: eve.node(eve.block(b"a"), padding=100_000), MalformedNodeError),

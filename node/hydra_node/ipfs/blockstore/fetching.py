@@ -1,7 +1,7 @@
 """Read-through access to the block store that fetches missing blocks from peers."""
 
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -132,16 +132,6 @@ class FetchingReader:
                 missing = await to_store_thread(self._store.missing, missing)
                 if missing == before:
                     raise
-
-    async def file(self, cid: Cid) -> AsyncIterator[bytes]:
-        """Yield the chunks of a UnixFS file."""
-        walk = unixfs.FileWalk(cid)
-        window: Sequence[Cid] = ()
-        while (wanted := walk.wanted) is not None:
-            if wanted not in window:
-                window = walk.upcoming(READ_AHEAD)
-                await self.prefetch(window)
-            yield await feed_block(walk, await self.get(wanted))
 
     async def fetch_dag(self, root: Cid, budget: DagBudget | None = None) -> None:
         """Fetch `root` and all its descendants. Raises TooLargeError as soon as they exceed the `budget`.

@@ -101,9 +101,8 @@ class BlockStore:
         self._pins = _CidFolder(self.directory / "pins")
         self._public = _CidFolder(self.directory / "public")
         self._measured: dict[Path, tuple[float, Usage]] = {}
-        lists = (self._pins.path, self._public.path)
         try:
-            for part in (self._blocks, self._quarantine, self._tmp, *lists):
+            for part in (self._blocks, self._quarantine, self._tmp, self._pins.path, self._public.path):
                 part.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise StorageError(
@@ -372,20 +371,14 @@ class BlockStore:
         name = digest.hex()
         return self._blocks / name[:2] / name
 
-    @contextlib.contextmanager
-    def _locked(self) -> Iterator[None]:
+    def _locked(self) -> contextlib.AbstractContextManager[object]:
         # Use a new FileLock each time: a shared one is reentrant, even across threads.
-        lock = FileLock(self.directory / "lock", timeout=LOCK_SECONDS, poll_interval=0.005)
         try:
-            lock.acquire()
+            return FileLock(self.directory / "lock", timeout=LOCK_SECONDS, poll_interval=0.005).acquire()
         except Timeout as error:
             raise StorageError(
                 f"another process has locked {self.directory} for {LOCK_SECONDS:.0f} s", remedy="stop it, or wait"
             ) from error
-        try:
-            yield
-        finally:
-            lock.release()
 
 
 def _install(temporary: Path, path: Path, data: bytes) -> None:

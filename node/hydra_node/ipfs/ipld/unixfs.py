@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import Any, BinaryIO
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
@@ -48,45 +48,29 @@ class PbNode:
     data: bytes | None
 
 
-def message_class(package: str, schema: dict[str, dict[str, tuple[int, int, int, str]]], name: str) -> Any:
-    """Build a proto2 class without protoc from a schema {message: {field: (number, type, label, type name)}}."""
-    file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto2")
-    for message_name, fields in schema.items():
-        message = file.message_type.add(name=message_name)
-        for field_name, (number, kind, label, type_name) in fields.items():
-            field = message.field.add(name=field_name, number=number)
-            field.type = cast(Any, kind)
-            field.label = cast(Any, label)
-            if type_name:
-                field.type_name = f".{package}.{type_name}"
-    pool = descriptor_pool.DescriptorPool()
-    pool.Add(file)
-    return message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{package}.{name}"))
+_BYTES = {"type": _Field.TYPE_BYTES, "label": _Field.LABEL_OPTIONAL}
+_NUMBER = {"type": _Field.TYPE_UINT64, "label": _Field.LABEL_OPTIONAL}
+_NUMBERS = {"type": _Field.TYPE_UINT64, "label": _Field.LABEL_REPEATED}
+_LINKS = {"type": _Field.TYPE_MESSAGE, "label": _Field.LABEL_REPEATED, "type_name": ".PBLink"}
+_pool = descriptor_pool.DescriptorPool()
 
 
-_OPTIONAL, _REPEATED = _Field.LABEL_OPTIONAL, _Field.LABEL_REPEATED
-_PBNode = message_class(
-    "hydra.dagpb",
-    {
-        "PBLink": {
-            "Hash": (1, _Field.TYPE_BYTES, _OPTIONAL, ""),
-            "Name": (2, _Field.TYPE_BYTES, _OPTIONAL, ""),
-            "Tsize": (3, _Field.TYPE_UINT64, _OPTIONAL, ""),
-        },
-        "PBNode": {
-            "Data": (1, _Field.TYPE_BYTES, _OPTIONAL, ""),
-            "Links": (2, _Field.TYPE_MESSAGE, _REPEATED, "PBLink"),
-        },
-    },
-    "PBNode",
-)
+def _define_message(name: str, **fields: Any) -> Any:
+    """Build the class of a proto2 message without protoc. The fields are numbered in their order, from 1."""
+    imports = ["PBLink.proto"] if _LINKS in fields.values() else []
+    file = descriptor_pb2.FileDescriptorProto(name=f"{name}.proto", syntax="proto2", dependency=imports)
+    message = file.message_type.add(name=name)
+    for number, (field_name, kind) in enumerate(fields.items(), 1):
+        message.field.add(name=field_name, number=number, **kind)
+    _pool.Add(file)
+    return message_factory.GetMessageClass(_pool.FindMessageTypeByName(name))
 
 
-_Skimmed = message_class(
-    "hydra.skimmed",
-    {"Skimmed": {"first": (1, _Field.TYPE_BYTES, _OPTIONAL, ""), "second": (2, _Field.TYPE_BYTES, _OPTIONAL, "")}},
-    "Skimmed",
-)
+_PBLink = _define_message("PBLink", Hash=_BYTES, Name=_BYTES, Tsize=_NUMBER)
+_PBNode = _define_message("PBNode", Data=_BYTES, Links=_LINKS)
+# Enums are encoded as varints, so `Type`, which holds a `UnixfsKind`, needs no enum descriptor.
+_UnixFs = _define_message("UnixFs", Type=_NUMBER, Data=_BYTES, filesize=_NUMBER, blocksizes=_NUMBERS)
+_Skimmed = _define_message("Skimmed", first=_BYTES, second=_BYTES)
 """Any message, read without building its repeated fields.
 
 The parser builds those before they can be counted, and no other thread runs meanwhile. So a node is skimmed first, to
@@ -95,10 +79,8 @@ bound all that is not its data.
 
 
 def encode_dag_pb(links: Sequence[Link], data: bytes | None) -> bytes:
-    head = _PBNode()
-    for link in links:
-        head.Links.add(Hash=bytes(link.cid), Name=link.name.encode(), Tsize=link.total_size)
-    encoded: bytes = head.SerializeToString()
+    messages = [_PBLink(Hash=bytes(link.cid), Name=link.name.encode(), Tsize=link.total_size) for link in links]
+    encoded: bytes = _PBNode(Links=messages).SerializeToString()
     if data is not None:
         encoded += _PBNode(Data=data).SerializeToString()
     return encoded
@@ -174,28 +156,11 @@ class FsNode:
     block_sizes: tuple[int, ...]
 
 
-_UnixFs: Any = message_class(
-    "hydra.unixfs",
-    {
-        "Data": {
-            # Enums are encoded as varints, so `UnixfsKind` needs no enum descriptor.
-            "Type": (1, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
-            "Data": (2, _Field.TYPE_BYTES, _Field.LABEL_OPTIONAL, ""),
-            "filesize": (3, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
-            "blocksizes": (4, _Field.TYPE_UINT64, _Field.LABEL_REPEATED, ""),
-        }
-    },
-    "Data",
-)
-
-
 class FileWriter:
-    """A streaming DAG builder that passes blocks to `put`. `raw_leaves=False, version=0` matches plain `ipfs add`."""
+    """A streaming DAG builder that passes blocks to `put`."""
 
-    def __init__(self, put: Put, *, raw_leaves: bool = True, version: int = 1) -> None:
+    def __init__(self, put: Put) -> None:
         self._put = put
-        self._raw_leaves = raw_leaves
-        self._version = version
         self._pending = bytearray()
         self._levels: list[list[UnixfsEntry]] = [[]]
 
@@ -225,17 +190,9 @@ class FileWriter:
         return self._levels[-1][0]
 
     def _leaf(self, chunk: bytes) -> None:
-        if self._raw_leaves:
-            block = chunk
-            cid = Cid.of(Multicodec.RAW, block)
-        else:
-            message = _UnixFs(Type=UnixfsKind.FILE, filesize=len(chunk))
-            if chunk:
-                message.Data = chunk
-            block = encode_dag_pb((), message.SerializeToString())
-            cid = Cid.of(Multicodec.DAG_PB, block, self._version)
-        self._put(cid, block)
-        self._push(0, UnixfsEntry(cid, len(chunk), len(block)))
+        cid = Cid.of(Multicodec.RAW, chunk)
+        self._put(cid, chunk)
+        self._push(0, UnixfsEntry(cid, len(chunk), len(chunk)))
 
     def _push(self, level: int, entry: UnixfsEntry) -> None:
         if level == len(self._levels):
@@ -250,13 +207,12 @@ class FileWriter:
         size = sum(child.size for child in children)
         message = _UnixFs(Type=UnixfsKind.FILE, filesize=size, blocksizes=[child.size for child in children])
         links = [Link(child.cid, "", child.total_size) for child in children]
-        cid, total = _put_node(self._put, links, message.SerializeToString(), self._version)
-        self._push(level + 1, UnixfsEntry(cid, size, total))
+        self._push(level + 1, _put_node(self._put, links, message))
 
 
-def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, version: int = 1) -> UnixfsEntry:
+def import_stream(stream: BinaryIO, put: Put) -> UnixfsEntry:
     """Import a file and return its directory entry. `put` receives children before parents."""
-    writer = FileWriter(put, raw_leaves=raw_leaves, version=version)
+    writer = FileWriter(put)
     while chunk := stream.read(CHUNK_BYTES):
         writer.write(chunk)
     return writer.finish()
@@ -271,15 +227,14 @@ def put_directory(children: Mapping[str, UnixfsEntry], put: Put) -> UnixfsEntry:
         raise TooLargeError(
             f"directory has {len(links)} entries", expected=f"{MAX_DIRECTORY_BYTES} bytes of names", remedy="split it"
         )
-    cid, total = _put_node(put, links, _UnixFs(Type=UnixfsKind.DIRECTORY).SerializeToString(), version=1)
-    return UnixfsEntry(cid, 0, total)
+    return _put_node(put, links, _UnixFs(Type=UnixfsKind.DIRECTORY))
 
 
-def _put_node(put: Put, links: Sequence[Link], data: bytes, version: int) -> tuple[Cid, int]:
-    block = encode_dag_pb(links, data)
-    cid = Cid.of(Multicodec.DAG_PB, block, version)
+def _put_node(put: Put, links: Sequence[Link], message: Any) -> UnixfsEntry:
+    block = encode_dag_pb(links, message.SerializeToString())
+    cid = Cid.of(Multicodec.DAG_PB, block)
     put(cid, block)
-    return cid, len(block) + sum(link.total_size for link in links)
+    return UnixfsEntry(cid, message.filesize, len(block) + sum(link.total_size for link in links))
 
 
 def require_unixfs(cid: Cid) -> Cid:

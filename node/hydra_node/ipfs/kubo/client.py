@@ -2,15 +2,14 @@
 
 import io
 import ipaddress
-import logging
 import threading
 import time
 import warnings
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple, Self
+from typing import Any, NamedTuple, Self
 from urllib.parse import urlsplit
 
 import ipfshttpclient
@@ -40,7 +39,6 @@ _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
 _BLOCKS_PER_REQUEST = 16
 _NOT_FOUND = ("not found", "could not find", "no link named")
-_log = logging.getLogger(__name__)
 
 # ipfshttpclient passes a deprecated option to urllib3, and users cannot act on the warning.
 warnings.filterwarnings("ignore", message="The 'strict' parameter is no longer needed", category=FutureWarning)
@@ -58,21 +56,20 @@ class DirectoryEntry(NamedTuple):
 class _StallTimer:
     """Fails a transfer that gains less than one full block in `seconds`, so that tiny blocks cannot prolong it."""
 
-    def __init__(self, cid: Cid, seconds: float, expired: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, cid: Cid, seconds: float) -> None:
         self._cid = cid
-        self.seconds = seconds
-        self._expired = expired
-        self.reset()
+        self._seconds = seconds
+        self._reset()
 
-    def reset(self) -> None:
+    def _reset(self) -> None:
         self._received = 0
-        self._deadline = time.monotonic() + self.seconds
+        self._deadline = time.monotonic() + self._seconds
 
     def advance(self, size: int) -> None:
         self._received += size
         if self._received >= unixfs.CHUNK_BYTES:
-            self.reset()
-        if time.monotonic() > self._deadline or self._expired():
+            self._reset()
+        if time.monotonic() > self._deadline:
             raise ContentNotFoundError(
                 f"no peer provided {self._cid} before the deadline", remedy="check that a provider is online"
             )
@@ -150,57 +147,25 @@ class IpfsClient:
             self.pin(root)
         return root
 
-    def cat(
-        self,
-        cid: Cid,
-        max_bytes: int = DEFAULT_MAX_BYTES,
-        *,
-        timeout: float | None = None,
-        expired: Callable[[], bool] = lambda: False,
-    ) -> bytes:
+    def cat(self, cid: Cid, max_bytes: int = DEFAULT_MAX_BYTES, *, timeout: float | None = None) -> bytes:
         """Return the verified contents of the UnixFS file `cid`.
 
-        Args:
-            expired: Polled as data arrives. Returning True abandons the transfer with ContentNotFoundError.
+        Missing blocks are fetched one after another. To download a large file from several peers at once, `pin` it
+        first.
 
         Raises:
             TooLargeError: The file exceeds `max_bytes`.
             MalformedNodeError: `cid` is not a valid UnixFS file.
             CorruptBlockError: The node returned data that does not match the CID.
         """
-        buffer = io.BytesIO()
-        self._read(cid, buffer, max_bytes, _StallTimer(cid, self._seconds(timeout), expired))
-        return buffer.getvalue()
-
-    def _read(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: _StallTimer) -> None:
+        # Kubo's own `cat` returns only the content, which cannot be verified without knowing how it was chunked.
         walk = unixfs.FileWalk(cid, max_bytes)
-        head = walk.feed(self.block(cid, timeout=timer.seconds))
-        if walk.wanted is not None and self._stream(cid, file, max_bytes, timer):
-            return
-        # A failed stream does not say whether the node or a peer is at fault. Single blocks do.
-        file.seek(0)
-        file.truncate()
-        file.write(head)
-        timer.reset()
+        timer = _StallTimer(cid, self._seconds(timeout))
+        content = io.BytesIO()
         while walk.wanted is not None:
-            chunk = walk.feed(self.block(walk.wanted, timeout=timer.seconds))
-            timer.advance(file.write(chunk))
-
-    def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: _StallTimer) -> bool:
-        """Copy a file in one request. Return False if it was interrupted, corrupt or chunked differently."""
-        writer = unixfs.FileWriter(lambda _cid, _block: None, raw_leaves=cid.version == 1, version=cid.version)
-        options = self._options(timer.seconds, streamed=True)
-        try:
-            with self._connection(f"cat {cid}") as kubo, kubo.cat(str(cid), stream=True, **options) as chunks:
-                for chunk in chunks:
-                    if file.tell() + len(chunk) > max_bytes:
-                        return False
-                    writer.write(chunk)
-                    timer.advance(file.write(chunk))
-        except (StorageUnavailableError, ContentNotFoundError) as error:
-            _log.debug("continuing block by block: %s", error)
-            return False
-        return writer.finish().cid == cid
+            chunk = walk.feed(self.block(walk.wanted, timeout=timeout))
+            timer.advance(content.write(chunk))
+        return content.getvalue()
 
     def ls(self, cid: Cid, max_entries: int = unixfs.MAX_LINKS) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file. Raises as `cat` does."""

@@ -6,7 +6,7 @@ checks each request and makes it with the parent's own `IpfsClient`.
 
 import contextlib
 import math
-from typing import Annotated, BinaryIO
+from typing import Annotated
 
 import msgspec
 
@@ -119,9 +119,6 @@ class PipedClient(IpfsClient):
 
     def pin(self, cid: Cid, *, max_bytes: int = 0, name: str = "", timeout: float | None = None) -> None:
         _ask(_Pin(bytes(cid)))
-
-    def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: object) -> bool:
-        return False  # so files are read block by block
 
 
 def _ask(request: _Get | _Put | _Pin) -> bytes:

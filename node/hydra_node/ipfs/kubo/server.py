@@ -50,10 +50,9 @@ class KuboRpcServer:
         """The URL for `IpfsClient`, once started. It includes the password."""
         return f"http://{self._credentials}@{HOST}:{self.port}"
 
-    async def start(self) -> None:
+    async def __aenter__(self) -> Self:
         """Start listening on a free port. Raises StorageError if there is none."""
         app = web.Application(middlewares=[self._guard])
-        app.router.add_post("/api/v0/cat", self._cat)
         app.router.add_post("/api/v0/block/get", self._block_get)
         app.router.add_post("/api/v0/block/put", self._block_put)
         app.router.add_post("/api/v0/pin/add", self._pin_add)
@@ -68,18 +67,12 @@ class KuboRpcServer:
             await self._runner.cleanup()
             raise StorageError(f"the storage API cannot listen on {HOST} ({error.strerror})") from error
         self.port = self._listener.sockets[0].getsockname()[1]
-
-    async def close(self) -> None:
-        """Stop listening and cancel the requests in progress."""
-        self._listener.close()
-        await self._runner.cleanup()
-
-    async def __aenter__(self) -> Self:
-        await self.start()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.close()
+        """Stop listening and cancel the requests in progress."""
+        self._listener.close()
+        await self._runner.cleanup()
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -100,27 +93,6 @@ class KuboRpcServer:
 
     async def _version(self, _request: web.Request) -> web.StreamResponse:
         return web.json_response({"Version": "0.8.0-hydra"})
-
-    async def _cat(self, request: web.Request) -> web.StreamResponse:
-        cid = _argument(request)
-        pieces = self._reader.file(cid)
-        piece: bytes | None = await anext(pieces)  # read the root while an error response is still possible
-        response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "X-Stream-Output": "1"})
-        await response.prepare(request)
-        try:
-            while piece is not None:
-                await response.write(piece)
-                piece = await anext(pieces, None)
-            await response.write_eof()
-        except ConnectionResetError:
-            _log.debug("cat %s: client disconnected", cid)  # normal once it has read enough
-        except (HydraError, OSError, asyncio.CancelledError) as error:
-            # The status line is already sent, so aborting the connection is the only way to signal truncation.
-            _log.warning("cat %s aborted: %s", cid, str(error) or "timed out")
-            if request.transport is not None:
-                request.transport.abort()
-            raise
-        return response
 
     async def _block_get(self, request: web.Request) -> web.StreamResponse:
         block = await self._reader.get(_argument(request))

@@ -7,7 +7,7 @@ from hydra_node.ipfs.errors import MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import Link, UnixfsKind
-from tests.support.ipfs.files import export_file, import_file
+from tests.support.ipfs.files import export_file, import_file, import_with_wrapped_leaves
 from tests.support.ipfs.known_content import CHUNK, EXPECTED, content
 
 
@@ -24,7 +24,7 @@ def test_files_match_kubo_cids_and_round_trip(size):
 @pytest.mark.parametrize("size", EXPECTED)
 def test_cidv0_files_round_trip(size):
     blocks: dict[Cid, bytes] = {}
-    entry = unixfs.import_stream(io.BytesIO(content(size)), blocks.__setitem__, raw_leaves=False, version=0)
+    entry = import_with_wrapped_leaves(content(size), blocks.__setitem__, version=0)
     assert str(entry.cid) == EXPECTED[size][1]
     assert entry.size == size
     assert b"".join(export_file(entry.cid, blocks.__getitem__)) == content(size)
