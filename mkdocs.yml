@@ -99,6 +99,9 @@ nav:
       - explanation/batching.md
       - explanation/p2p.md
       - explanation/storage.md
+      - explanation/hosted-networks.md
+      - explanation/node.md
+      - explanation/sandbox.md
       - explanation/chain.md
       - Data scoring: explanation/scoring.md
       - Audits: explanation/audit.md

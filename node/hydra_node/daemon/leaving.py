@@ -56,7 +56,7 @@ def _require_no_gateway(session: Session) -> None:
     for each in processes(WalletNode(session).folder).values():
         if each.is_protected and not each.validates:
             raise HydraError(
-                f"process {each.pid} is a gateway, and this wallet holds its visitors' bonds and pay",
+                f"process {each.pid} is a gateway, and this wallet holds its visitors' pay",
                 remedy="let them withdraw, stop the gateway where you started it, and repeat this command",
             )
 

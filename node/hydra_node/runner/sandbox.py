@@ -1,7 +1,7 @@
 """Use a stranger's job without parsing its files or running its graphs in the process that holds the wallet.
 
 `JobSandbox.open` returns a model and samples that behave like local ones, but pass each call to a child process.
-Only arrays of numbers and the checked manifest come back. See decision 0131.
+Only arrays of numbers and the checked manifest come back.
 
 Example:
     >>> with JobSandbox() as sandbox:

@@ -2,7 +2,7 @@
 
 The standard pool never ends a thread, so it keeps the size of the largest burst that it has ever seen. In Python 3.12
 it also loses count of its idle threads, and three calls at a time suffice to grow it to its limit. An idle node would
-thus gain ten threads with each job, and their stacks. See decision 0182.
+thus gain ten threads with each job, and their stacks.
 """
 
 import atexit

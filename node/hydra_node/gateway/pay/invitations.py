@@ -1,4 +1,4 @@
-"""Invitations, with which a gateway's operator admits the devices that may compute (decision 0196).
+"""Invitations, with which a gateway's operator admits the devices that may compute.
 
 An invitation is a link with a secret, and admits the first key that presents the secret. If that device lies, the
 operator bears the loss. Functions run in a `PayoutBook.transaction`.

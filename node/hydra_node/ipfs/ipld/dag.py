@@ -4,8 +4,8 @@ Every item starts with a header: a major type, and a number that is the item's v
 has exactly one valid encoding, and the decoder refuses all others, so equal nodes have equal CIDs.
 
 Other parties choose the bytes, so decoding reads each byte once and stops at the first fault. It is written in Python
-on purpose: a thread that runs Python lets the event loop take turns, which a long call into C does not. Decision 0198
-compares the libraries.
+on purpose: a thread that runs Python lets the event loop take turns, which a long call into C does not.
+docs/explanation/storage.md compares the libraries.
 """
 
 import math

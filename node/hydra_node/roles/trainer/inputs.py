@@ -3,7 +3,7 @@
 Sixteen trainers that each download 1.5 GB of samples from one home wait for hours, although each trains on a sixteenth
 of them in a pass. A trainer therefore fetches a large dataset on demand: in each step, only the shards of its own
 samples. Its sandbox reads them through the block store, which verifies and keeps them. A job of several passes would
-wait for the same samples in every pass, so its trainers also download the rest while they train. See decision 0211.
+wait for the same samples in every pass, so its trainers also download the rest while they train.
 """
 
 import asyncio

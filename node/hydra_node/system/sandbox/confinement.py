@@ -1,4 +1,4 @@
-"""What a sandbox may reach, and what this system cannot enforce. See decision 0153."""
+"""What a sandbox may reach, and what this system cannot enforce."""
 
 import glob
 import importlib.metadata
