@@ -23,7 +23,7 @@ from typing import Any, cast
 import numpy as np
 
 from benchmarks.support import result
-from harness.virtual_phones import Device, VirtualGateway, invite, visitor
+from harness.virtual_phones import Device, VirtualGateway, account_of, invite
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import Gradient, empty_trace
@@ -59,7 +59,7 @@ def measure(ledger: PayoutBook, arguments: argparse.Namespace) -> dict[str, floa
     transfer = 4 * PARAMETERS / LINK_SPEED
     phones = []
     for number, computing in enumerate(arguments.browser_seconds * np.linspace(0.8, 1.2, PHONES)):
-        invite(ledger, visitor(number).signer)
+        invite(ledger, account_of(number))
         phones.append(gateway.connect(number, Device(float(computing), transfer, transfer)))
 
     started = time.process_time()

@@ -53,7 +53,7 @@ class SlowModel(FlatModel):
 
 
 class ScriptedBrowser:
-    """A browser with the key `number`, paid to its own address. Browsers on one event loop can share a `model`."""
+    """A browser with the key `number`. Browsers on one event loop can share a `model`."""
 
     def __init__(self, number: int, model: FlatModel, gateway: str = GATEWAY.address) -> None:
         self._gateway = gateway
@@ -74,7 +74,7 @@ class ScriptedBrowser:
         socket = await http.ws_connect(f"{url}/compute/socket/{job}", headers=headers, max_msg_size=0)
         self._session = protocol.session(self._gateway, job, await socket.receive_str(), self.address)
         signature = self.wallet.sign_message(self._session)
-        await socket.send_json({"payout": self.address, "signature": f"0x{signature.hex()}"})
+        await socket.send_json({"address": self.address, "signature": f"0x{signature.hex()}"})
         return socket
 
     async def account(self, http: aiohttp.ClientSession, url: str) -> Any:

@@ -18,7 +18,6 @@ from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
-from hydra_node.gateway.visitor import Visitor
 
 Behavior = Callable[[Gradient], Gradient | None]
 """What a phone makes of a correct result. None is no answer, now or later."""
@@ -34,10 +33,9 @@ class Device(NamedTuple):
     noise: float = 0.1
 
 
-def visitor(number: int) -> Visitor:
+def account_of(number: int) -> str:
     """Return a key that is paid to its own address."""
-    address = f"0x{number + 0x1000:040x}"
-    return Visitor(address, address)
+    return f"0x{number + 0x1000:040x}"
 
 
 def invite(ledger: PayoutBook, signer: str) -> None:
@@ -77,7 +75,7 @@ class VirtualGateway(Model):
 
     def connect(self, number: int, device: Device) -> "Phone":
         """Add a phone with the key `number`."""
-        phone = Phone(self, device, visitor(number))
+        phone = Phone(self, device, account_of(number))
         phone.connect()
         return phone
 
@@ -114,7 +112,7 @@ class Phone:
 
     gateway: VirtualGateway
     device: Device
-    visitor: Visitor
+    account: str
     behavior: Behavior = lambda result: result
     assigned: int = 0
     rejected: str = ""
@@ -124,7 +122,7 @@ class Phone:
     _is_silent: bool = False
 
     def connect(self) -> None:
-        self.browser = Browser(self.visitor, self._receive, self._reject)
+        self.browser = Browser(self.account, self._receive, self._reject)
         self.gateway.pool.connect(self.browser)
 
     def close(self) -> None:

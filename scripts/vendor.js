@@ -22,13 +22,8 @@ const GATEWAY = {
   "blake3.js": 'export { blake3 } from "@noble/hashes/blake3"; export { bytesToHex } from "@noble/hashes/utils";',
   "idb-keyval.js": 'export { createStore, delMany, get, keys, set, setMany, update, values } from "idb-keyval";',
   "viem.js": `
-    export {
-      createClient, custom, formatEther, getAddress, hexToBytes, isAddress,
-      sha256,
-    } from "viem";
-    export { generatePrivateKey, privateKeyToAccount } from "viem/accounts";
-    export { getAddresses, getChainId, requestAddresses, signTypedData, switchChain } from "viem/actions";
-    export { createStore } from "mipd";`,
+    export { hexToBytes, sha256 } from "viem";
+    export { generatePrivateKey, privateKeyToAccount } from "viem/accounts";`,
 };
 
 function vendor(page, bundles) {

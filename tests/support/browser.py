@@ -1,4 +1,4 @@
-"""Browser test helpers: a dashboard with an open campaign, and Chromium with an injected wallet."""
+"""Browser test helpers: a dashboard with an open campaign, and Chromium."""
 
 from __future__ import annotations
 
@@ -10,16 +10,12 @@ import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import pytest
 from playwright.sync_api import Page
 
 from harness.browser_engine import Brand
-from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcError
-from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
 from hydra_node.p2p.host import Host
@@ -38,46 +34,6 @@ START_SECONDS = 60.0
 T = TypeVar("T")
 
 VIEW = array_view((8, 8), classes=10, scale=16.0)
-
-ANNOUNCE = """
-const provider = {
-  on() {},
-  async request({ method, params = [] }) {
-    const { result, error } = JSON.parse(await window.askTheTest(method, JSON.stringify(params)));
-    if (error) throw Object.assign(new Error(error.message), { code: error.code });
-    return result;
-  },
-};
-const info = { uuid: "0b1f4a52-5d0e-4d0c-9a53-6c1d4f3a2b10", name: "Test wallet", icon: "data:,", rdns: "test.wallet" };
-const detail = Object.freeze({ info, provider });
-const announce = () => dispatchEvent(new CustomEvent("eip6963:announceProvider", { detail }));
-addEventListener("eip6963:requestProvider", announce);
-announce();
-"""
-
-
-@dataclass
-class BrowserWallet:
-    """A fake wallet extension that signs every message and records it in `signed`."""
-
-    rpc: Rpc
-    wallet: Wallet
-    signed: list[dict[str, Any]] = field(default_factory=list)
-
-    def answer(self, method: str, params: str) -> str:
-        """Handle a JSON-encoded EIP-1193 request."""
-        try:
-            return json.dumps({"result": self._do(method, json.loads(params))})
-        except RpcError as error:
-            return json.dumps({"error": {"code": -32000, "message": str(error)}})
-
-    def _do(self, method: str, params: list[Any]) -> Any:
-        if method in {"eth_requestAccounts", "eth_accounts"}:
-            return [self.wallet.address.lower()]
-        if method == "eth_signTypedData_v4":
-            self.signed.append(json.loads(params[1]))
-            return f"0x{self.wallet.sign_typed_data(self.signed[-1]).hex()}"
-        return self.rpc.request(method, *params)
 
 
 class Background:

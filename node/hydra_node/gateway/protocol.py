@@ -19,7 +19,6 @@ from hydra_node.compute.engine.model import Gradient
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import HydraError
-from hydra_node.gateway.visitor import Visitor
 
 MAX_HELLO_BYTES = 512
 _ASSIGNMENT = struct.Struct("<III")  # number, samples and parameter count; then the parameters and the micro-batch
@@ -34,9 +33,9 @@ class InvalidMessageError(HydraError):
 
 
 class _Hello(msgspec.Struct):
-    """A browser's lowercase payout address, and its signature of the `session` text."""
+    """A browser's lowercase address, and its signature of the `session` text."""
 
-    payout: Address
+    address: Address
     signature: Signature
 
 
@@ -69,21 +68,20 @@ def signer_of(text: str, signature: str) -> str:
     return (recover_signer(text.encode(), bytes.fromhex(signature[2:])) or "").lower()
 
 
-def session(gateway: str, job_id: int, nonce: str, payout: str) -> str:
+def session(gateway: str, job_id: int, nonce: str, address: str) -> str:
     """Return the text that identifies a connection in all of a browser's signatures."""
-    return f"hydra-worker:{gateway.lower()}:{job_id}:{nonce}:{payout}"
+    return f"hydra-worker:{gateway.lower()}:{job_id}:{nonce}:{address}"
 
 
-def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> Visitor:
-    """Return the browser that signed a `_Hello`. Raises InvalidMessageError."""
+def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> str:
+    """Return the lowercase address of the browser that signed a `_Hello`. Raises InvalidMessageError."""
     try:
         hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=_Hello)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidMessageError(f"invalid greeting: {error}") from None
-    signer = signer_of(session(gateway, job_id, nonce, hello.payout), hello.signature)
-    if not signer:
+    if signer_of(session(gateway, job_id, nonce, hello.address), hello.signature) != hello.address:
         raise InvalidMessageError("the greeting has an invalid signature")
-    return Visitor(signer, hello.payout)
+    return hello.address
 
 
 def encode_micro_batch(batch: MicroBatch) -> bytes:

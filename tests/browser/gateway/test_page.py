@@ -19,15 +19,12 @@ from harness import scripted_browsers
 from harness.scripted_browsers import JOB_ID, RATE, Served, SlowModel, served
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import Work
-from hydra_node.gateway.visitor import Visitor
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.browser_job import program, samples
 from tests.support.home_link import HomeLink
-from tests.support.p2p.peers import until
 
 pytestmark = pytest.mark.slow
 TIMEOUT_MS = 45_000
-PAYOUT = "0x" + "12" * 20
 LAN_ADDRESS = "192.0.2.1"  # mapped to loopback, but no secure context
 DEVICE = """
 window.battery = Object.assign(new EventTarget(), { charging: true });
@@ -323,24 +320,19 @@ async def test_a_stranger_needs_an_invitation_which_a_tap_redeems_for_one_key(ph
         await expect(page.locator("#compute-button")).to_be_hidden()
 
 
-async def test_a_visitor_is_paid_at_its_address_and_keeps_the_highest_valid_receipt(phone: Phone) -> None:
-    page = phone.page
+async def test_a_visitor_sees_its_pay_from_certification_to_transfer(phone: Phone) -> None:
     async with phone.gateway(trains=False) as gateway:
         ledger = gateway.ledger
         await phone.open_invitation()
         signer = await phone.signer()
-        await page.get_by_text("Where your pay goes").tap()
-        await page.get_by_label("Payout address").fill(PAYOUT)
-        await phone.tap("Save the address")
         await phone.tap("Start computing")
         await phone.shows("#compute-status", "Waiting for samples")
-        await until(lambda: ledger.statement(signer).account.payout == PAYOUT)
 
         wage = ledger.books()[JOB_ID].terms.wage(1000)
-        ledger.record(JOB_ID, 0, Work({Visitor(signer, PAYOUT): 1000}))
+        ledger.record(JOB_ID, 0, Work({signer: 1000}))
         ledger.certify(JOB_ID, {0: 1000})
         await phone.shows("#compute-account", f"Due when the job ends{wage / 1e18:g} HYDRA")
         ledger.close_job(JOB_ID, 1, 1000 * RATE)
         await phone.shows("#compute-account", f"Being sent{wage / 1e18:g} HYDRA")
-        assert [(each.address, each.wei) for each in ledger.payments()] == [(PAYOUT, wage)]
+        assert [(each.signer, each.wei) for each in ledger.payments()] == [(signer, wage)]
         await phone.check_layout("paid")

@@ -33,7 +33,7 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_node.protocol.terms import Offer
-from tests.support.browser import ANNOUNCE, TITLE, Background, BrowserWallet
+from tests.support.browser import TITLE, Background
 from tests.support.data import require_data
 from tests.support.gateway import (
     TIMEOUT_MS,
@@ -150,7 +150,7 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
         expect(page.locator("#add-status")).to_contain_text("is not a photo")
     page.reload()  # as after a phone has discarded the tab for its camera
     expect(page.locator("#items li")).to_have_count(20, timeout=TIMEOUT_MS)
-    expect(page.locator("#groups tr", has_text="In color").locator("td")).to_have_text(["120", "+20%"])
+    expect(page.locator("#needed")).to_contain_text("In color")
     expect(page.locator("#needed")).not_to_contain_text("%")  # a stranger earns no bonus
     check_layout(page, "photos")
     page.evaluate(f"() => {{ {RECORD_UPLOADS} }}")
@@ -217,8 +217,8 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
     (world.folder / "plays.jsonl").write_text("\n".join(json.dumps({"text": line}) for line in lines[40:240]))
     references = {"Groceries": world.folder / "photos", TITLE: world.folder / "plays.jsonl"}
     world.fund("sponsor", "validator", "gateway")
-    client, payout = world.client("gateway"), Wallet.create().address
-    extension, before = BrowserWallet(world.rpc, Wallet.create()), client.token.balance_of(client.address)
+    client = world.client("gateway")
+    before = client.token.balance_of(client.address)
     with (
         contextlib.closing(Background()) as background,
         background.entered(sponsoring(world, references)) as host,
@@ -226,21 +226,13 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
         phone_browser() as browser,
     ):
         phones = [new_phone(browser), new_phone(browser, color_scheme="dark"), new_phone(browser)]
-        phones[2].expose_function("askTheTest", extension.answer)
-        phones[2].add_init_script(ANNOUNCE)
-        fresh, computing, connected = pages = [open_page(phone, gateway.url) for phone in phones]
+        fresh, repeating, writing = pages = [open_page(phone, gateway.url) for phone in phones]
         assert not fresh.evaluate("isSecureContext")
         for page in pages:
             page.get_by_text("Where your pay goes").tap()
-        connected.get_by_role("button", name="Connect Test wallet").tap()
-        expect(connected.locator("#paid-to")).to_have_text(extension.wallet.address)
-        submit_texts(connected, lines[:20])
-        computing.get_by_label("Payout address").fill(payout)
-        computing.get_by_role("button", name="Save the address").tap()
-        expect(computing.locator("#computing-paid-to")).to_have_text(payout)
-        submit_texts(computing, [*lines[20:39], lines[20]])
+        submit_texts(writing, lines[:20])
+        submit_texts(repeating, [*lines[20:39], lines[20]])
         accounts = [page.locator("#paid-to").inner_text() for page in pages]
-        assert payout not in accounts
         submit_photos(fresh, photos)
         gateway.kill()
         for page in pages:
@@ -261,14 +253,11 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
             expect(page.locator(".verdict")).to_have_count(20)
             assert page.locator(".verdict.good").count() >= 15
         expect(pages[1].locator(".verdict").last).to_have_text("Rejected: a copy of another item")
-        accepted = pages[0].locator(".verdict.good").count()
-        expect(pages[0].locator("#submitted tr", has_text="In color")).to_contain_text(f"{accepted}/20")
         check_layout(pages[0], "verdicts")
         balances = [client.token.balance_of(account) for account in accounts]
         assert sorted(balances) == sorted(event.amount for event in client.history.find(Claimed))
         fees = sum(event.fee for event in client.history.find(Committed))
         assert client.token.balance_of(client.address) == before - fees
-        assert [each["primaryType"] for each in extension.signed] == ["Commit"]
 
         for page in pages:
             page.get_by_text("Where your pay goes").tap()

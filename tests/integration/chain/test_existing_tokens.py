@@ -24,7 +24,6 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.pay.wages import WageTerms
-from hydra_node.gateway.visitor import Visitor
 from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.sponsor.jobs.price import parse_reward, quote
@@ -123,7 +122,7 @@ def test_a_blocked_browser_holds_up_nobody_and_is_paid_once_unblocked(client: Ch
     browsers = [Wallet.create().address.lower() for _ in range(3)]
     with PayoutBook.opened(ledger_path(client, tmp_path)) as ledger:
         ledger.open_job(1, WageTerms(USDC, commission=0))
-        ledger.record(1, 0, Work({Visitor(address, address): 1 for address in browsers}))
+        ledger.record(1, 0, Work(dict.fromkeys(browsers, 1)))
         ledger.close_job(1, 1, 3 * USDC)
 
     def restart_and_pay() -> list[int]:

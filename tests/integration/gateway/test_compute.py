@@ -111,7 +111,7 @@ async def test_an_invalid_result_ends_the_connection_unpaid(scene: Scene, spoil:
     assert socket.closed and (await phone.account(scene.http, scene.gateway.url))["samples"] == 0
 
 
-@pytest.mark.parametrize("greeting", ["", "[" * 500, '{"payout": "0x1", "signature": ""}', None])
+@pytest.mark.parametrize("greeting", ["", "[" * 500, '{"address": "0x1", "signature": ""}', None])
 async def test_a_connection_without_a_valid_greeting_is_closed(
     scene: Scene, greeting: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -16,7 +16,6 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.pay.wages import WageTerms
-from hydra_node.gateway.visitor import Visitor
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
 pytestmark = pytest.mark.slow
@@ -55,7 +54,7 @@ def pay_until_killed(url: str, folder: Path, *, after_broadcast: bool) -> None:
 def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: World) -> None:
     world.fund("gateway")
     client = world.client("gateway")
-    accepted = {Visitor(address, address): samples for address, samples in (SAMPLES | {LIAR: 50, DUST: 1}).items()}
+    accepted = SAMPLES | {LIAR: 50, DUST: 1}
     with PayoutBook.opened(ledger_path(client, world.folder), min_payout=HYDRA) as ledger:
         ledger.open_job(JOB, WageTerms(HYDRA, commission=5000))
         ledger.record(JOB, 0, Work(accepted))

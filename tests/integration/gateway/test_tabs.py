@@ -93,7 +93,7 @@ async def test_the_tabs_of_one_person_are_credited_to_that_person_in_full(scene:
     delegated = ledger.books()[JOB_ID].delegated
     ledger.close_job(JOB_ID, 1, 10**6 * RATE)
 
-    assert [(each.address, each.wei) for each in ledger.payments()] == [(ann.account.lower(), delegated * RATE)]
+    assert [(each.signer, each.wei) for each in ledger.payments()] == [(ann.account.lower(), delegated * RATE)]
     anns_account = f"/compute/accounts/{ann.account.lower()}"
     assert (await scene.ask(ann, anns_account))["samples"] == delegated
     assert (await scene.ask(ben, anns_account))["samples"] == 0, "nobody sees another's account"

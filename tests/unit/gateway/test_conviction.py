@@ -9,7 +9,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from harness.virtual_phones import invite, visitor
+from harness.virtual_phones import account_of, invite
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.gateway.pay import payouts
@@ -24,7 +24,7 @@ from hydra_validator.audit.workbench import accusation_tag
 from tests.support.events import FakeHistory
 
 JOB, NEXT_JOB, TERMS = 1, 2, WageTerms(rate=10, commission=1000)
-ANN, EVE = visitor(1), visitor(2)
+ANN, EVE = account_of(1), account_of(2)
 WALLET, PEER = "0xgateway", "peer"
 
 
@@ -69,7 +69,7 @@ def gateway(history: History, ledger: PayoutBook, monkeypatch: pytest.MonkeyPatc
     def trace(*arguments: object) -> set[str]:
         if arguments[-1] != "proof":
             raise StorageError("the accuser withholds this file")
-        return {EVE.signer}
+        return {EVE}
 
     monkeypatch.setattr(payouts, "trace", trace)
     history.now = 2
@@ -87,7 +87,7 @@ def test_only_the_file_that_convicted_matters(history: History, ledger: PayoutBo
     history.convict(3, "later", "0xthird")
     history.end()
     gateway.follow_jobs()
-    assert [(payment.signer, payment.wei) for payment in ledger.payments()] == [(ANN.signer, 90)]
+    assert [(payment.signer, payment.wei) for payment in ledger.payments()] == [(ANN, 90)]
 
 
 def test_wages_wait_until_the_end_is_final(history: History, ledger: PayoutBook, gateway: payouts.Payouts) -> None:
@@ -103,18 +103,18 @@ def test_wages_wait_until_the_end_is_final(history: History, ledger: PayoutBook,
 def test_a_trace_bars_the_liar_and_clears_the_others(
     history: History, ledger: PayoutBook, gateway: payouts.Payouts
 ) -> None:
-    guests = {ANN.signer, EVE.signer, visitor(3).signer}
+    guests = {ANN, EVE, account_of(3)}
     for guest in guests:
         invite(ledger, guest)
     history.add(events.Restarted, launch=SimpleNamespace(expelled=[WALLET]))
     gateway.follow_jobs()
-    assert ledger.suspects() == {ANN.signer, EVE.signer}
+    assert ledger.suspects() == {ANN, EVE}
 
     history.convict(0, "proof", WALLET)
     for _ in range(2):
         gateway.follow_jobs()
         assert not ledger.suspects()
-        assert ledger.invited(guests) == guests - {EVE.signer}
+        assert ledger.invited(guests) == guests - {EVE}
 
 
 def test_a_repeated_last_step_is_paid_once(

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from harness.virtual_phones import Device, Phone, VirtualGateway, invite, visitor
+from harness.virtual_phones import Device, Phone, VirtualGateway, account_of, invite
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
@@ -46,7 +46,7 @@ class Scene:
         return cls(ledger, VirtualGateway(model, ledger, JOB, options=ComputeOptions(**options)), model)
 
     def invited(self, number: int, device: Device = PHONE) -> Phone:
-        invite(self.ledger, visitor(number).signer)
+        invite(self.ledger, account_of(number))
         return self.gateway.connect(number, device)
 
     def train(self, steps: int) -> list[bool]:
@@ -64,7 +64,7 @@ class Scene:
         return exact
 
     def earned(self, phone: Phone) -> int:
-        return self.ledger.statement(phone.visitor.signer).certified
+        return self.ledger.statement(phone.account).certified
 
 
 @pytest.fixture
@@ -147,7 +147,7 @@ def test_a_suspect_cannot_risk_a_second_stake(ledger: PayoutBook) -> None:
     liar = scene.invited(1)
     liar.behavior = double
     ledger.open_job(JOB + 1, TERMS)
-    ledger.record(JOB + 1, 0, Work({liar.visitor: 1}))
+    ledger.record(JOB + 1, 0, Work({liar.account: 1}))
     ledger.mark_convicted(JOB + 1)
     assert all(scene.train(4)) and "wrong" in liar.rejected
 
@@ -170,7 +170,7 @@ def test_a_liar_that_is_caught_is_barred_at_once_and_none_of_its_results_stays_i
     liar.browser.reject = lambda _: when_rejected.append(scene.earned(liar))
     liar.behavior = double
     assert all(scene.train(1)) and when_rejected == [0]
-    assert not ledger.arrive(liar.visitor)
+    assert not ledger.invited([liar.account])
 
     honest = scene.invited(2)
     assert all(scene.train(3)) and scene.earned(honest)
@@ -188,7 +188,7 @@ def test_tracing_names_the_liar_and_nobody_else(ledger: PayoutBook) -> None:
 
     liar.behavior = double  # in another attempt at the same step
     assert result_digest(contribution(gateway, DATA)) != expected
-    assert find_liars(honest, DATA, ledger.unchecked(JOB, 0)) == {liar.visitor.signer}
+    assert find_liars(honest, DATA, ledger.unchecked(JOB, 0)) == {liar.account}
 
     honest.parameters += 1
     assert not find_liars(honest, DATA, ledger.unchecked(JOB, 0)), "a forged state frames somebody"

@@ -26,7 +26,6 @@ from hydra_node.gateway.compute.schedule import WINDOW, Pace
 from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, Work
 from hydra_node.gateway.pay.tracing import inputs_digest, parameters_digest
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
-from hydra_node.gateway.visitor import Visitor
 
 # Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
 MAX_WAVE_BYTES = 1 << 29
@@ -78,16 +77,16 @@ class Browser:
     """The state of one connected browser. Only the `BrowserPool` changes it.
 
     Attributes:
-        visitor: The account that answers for the browser's results, and the address that is paid for them.
+        account: The lowercase address that is paid for the browser's results, and is banned if one is false.
         send: Sends an assignment. Must not block.
         reject: Ends the connection with a reason. Must not block.
-        tab_key: The key that signs the results, if that is not the visitor's. A person can have several such tabs.
+        tab_key: The key that signs the results, if that is not the account's. A person can have several such tabs.
         pace: The browser's measured speed; None until it has answered a trial.
         held: The browser's unanswered assignments, oldest first.
         delivered: The number of results that have arrived in time.
     """
 
-    visitor: Visitor
+    account: str
     send: Callable[[Assignment], object]
     reject: Callable[[str], object]
     tab_key: str = ""
@@ -101,7 +100,7 @@ class Browser:
     @property
     def key(self) -> str:
         """The lowercase address that signs this browser's results."""
-        return self.tab_key or self.visitor.signer
+        return self.tab_key or self.account
 
 
 @dataclass(eq=False)
@@ -200,7 +199,7 @@ class BrowserPool:
     def browsers_of(self, signer: str) -> list[Browser]:
         """Return the connected browsers that work for the account `signer`."""
         with self._lock:
-            return [each for each in self.browsers.values() if each.visitor.signer == signer]
+            return [each for each in self.browsers.values() if each.account == signer]
 
     def deliver(self, browser: Browser, answer: Answer) -> None:
         """Take the authenticated answer to a browser's oldest assignment. One that is no longer needed is unpaid."""
@@ -275,13 +274,13 @@ class BrowserPool:
             connected = list(self.browsers.values())
         if not connected or self._clock() < self._paused_until:
             return
-        invited = self._ledger.invited(each.visitor.signer for each in connected)
+        invited = self._ledger.invited(each.account for each in connected)
         suspects = self._ledger.suspects()
         self._random.shuffle(connected)  # of equal devices, none is always the first to get work
 
         with self._lock:
             for browser in connected:
-                signer = browser.visitor.signer
+                signer = browser.account
                 if self.browsers.get(browser.key) is not browser:
                     continue
                 if signer not in invited:  # its invitation has been revoked since it connected
@@ -336,13 +335,13 @@ class BrowserPool:
         if task.browser is None or task.answer is None or task.answer.digest == result_digest(own):
             return
 
-        liar = task.browser.visitor.signer
+        liar = task.browser.account
         _log.info("browser %s returned a false gradient and is banned", liar)
         self._ledger.ban(self._job_id, [liar])  # at once, since this gradient may never be finished
         with self._lock:
             self._expel(liar, "A result of this device was wrong, so it gets no more work, and no pay for this job.")
             for each in wave.tasks:
-                if each.browser and each.browser.visitor.signer == liar and each.answer is not None:
+                if each.browser and each.browser.account == liar and each.answer is not None:
                     each.answer = None
                     if each.own is None and each not in wave.drawn:
                         wave.drawn.append(each)
@@ -424,16 +423,16 @@ def _backlog(browser: Browser, now: float) -> float:
 def _work_in(wave: _Wave) -> Work:
     """Summarize a complete wave for the ledger."""
     parameters = parameters_digest(wave.parameters)
-    accepted = Counter[Visitor]()
+    accepted = Counter[str]()
     unchecked = []
     checked = 0
     for task in wave.tasks:
         if task.browser is None or task.answer is None:
             continue
-        visitor = task.browser.visitor
-        accepted[visitor] += task.batch.samples
+        account = task.browser.account
+        accepted[account] += task.batch.samples
         if task.own is None:
-            unchecked.append(Unchecked(visitor.signer, inputs_digest(parameters, task.batch), task.answer.digest))
+            unchecked.append(Unchecked(account, inputs_digest(parameters, task.batch), task.answer.digest))
         else:
             checked += task.batch.samples
     computed = sum(task.batch.samples for task in wave.tasks if task.own is not None)

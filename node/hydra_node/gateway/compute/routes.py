@@ -24,7 +24,6 @@ from hydra_node.gateway.pay.accounts import AccountApi
 from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.gateway.pay.wages import WageTerms
 from hydra_node.gateway.people.book import Person
-from hydra_node.gateway.visitor import Visitor
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.protocol.jobs.job_files import StoredJob
@@ -239,14 +238,13 @@ class ComputeService:
             if hello.type is not WSMsgType.TEXT:
                 raise protocol.InvalidMessageError("expected a greeting")
         async with self._greeting_turn:
-            greeter = visitor = protocol.read_hello(hello.data, gateway, job_id, nonce)
-            if connection.person:
-                visitor = Visitor(connection.person.account.lower(), connection.person.account.lower())
-            if not await asyncio.to_thread(self._ledger.arrive, visitor):
+            tab_key = protocol.read_hello(hello.data, gateway, job_id, nonce)
+            account = connection.person.account.lower() if connection.person else tab_key
+            if not await asyncio.to_thread(self._ledger.invited, [account]):
                 return REJECTED, NOT_INVITED
-        browser = connection.browser = _browser(visitor, greeter.signer, connection)
+        browser = connection.browser = _browser(account, tab_key, connection)
         pool.connect(browser)
-        session = protocol.session(gateway, job_id, nonce, greeter.payout)
+        session = protocol.session(gateway, job_id, nonce, tab_key)
         size = offer.job.spec.parameters
 
         async def read() -> tuple[int, str]:
@@ -255,7 +253,7 @@ class ComputeService:
                     raise protocol.InvalidMessageError("the result answers no assignment")
                 number, deadline = connection.unanswered.popleft()
                 deadline.cancel()
-                expected = session, greeter.signer, number, size
+                expected = session, tab_key, number, size
                 pool.deliver(browser, await asyncio.to_thread(protocol.read_result, message.data, *expected))
             return WSCloseCode.OK, ""
 
@@ -286,11 +284,11 @@ async def _write(connection: _Connection, socket: web.WebSocketResponse, tabs: L
         await socket.send_bytes(message)
 
 
-def _browser(visitor: Visitor, tab_key: str, connection: _Connection) -> Browser:
+def _browser(account: str, tab_key: str, connection: _Connection) -> Browser:
     """Return the handle through which the training thread uses a connection."""
     call = asyncio.get_running_loop().call_soon_threadsafe
     return Browser(
-        visitor,
+        account,
         send=lambda assignment: call(connection.outbox.put_nowait, assignment),
         reject=lambda reason: call(connection.close, REJECTED, reason),
         tab_key=tab_key,

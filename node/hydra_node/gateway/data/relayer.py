@@ -46,7 +46,6 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.access import has_private_reference
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue, is_queued
-from hydra_node.protocol.campaigns.coverage import GROUP_FIELDS
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import fetch_answer_counts
@@ -223,7 +222,6 @@ class Relayer:
                 "fault": entry.fault,
                 "scores": list(entry.buckets),
                 "reasons": [names.get(reason, "") for reason in entry.reasons],
-                "groups": [dict(zip(GROUP_FIELDS, group, strict=True)) for group in scores.groups],
                 "amount_wei": str(entry.amount),
                 "currency": asdict(self.client.currency),
                 "paid": submission.account not in self._unpaid[submission.campaign],

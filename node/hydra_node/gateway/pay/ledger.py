@@ -5,7 +5,7 @@ A browser's money passes through these stages:
     credit     an accepted result, until its step is certified
     wages      certified pay in a job that has not ended; a browser that lies in that job does not get them
     saved      pay from jobs that have ended, while it is too little to be worth a transfer
-    payment    on its way to the payout address, or sent
+    payment    on its way to the browser's address, or sent
 """
 
 import contextlib
@@ -25,7 +25,6 @@ from hydra_node.chain.deployment import chain_name
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.wages import WageTerms, within
-from hydra_node.gateway.visitor import Visitor
 from hydra_node.session.session import LEDGERS_FOLDER
 from hydra_node.system import filesystem
 
@@ -36,7 +35,7 @@ CREATE TABLE IF NOT EXISTS jobs (job INTEGER PRIMARY KEY, book BLOB);
 CREATE TABLE IF NOT EXISTS credits (job INTEGER, step INTEGER, signer TEXT, samples INTEGER);
 CREATE INDEX IF NOT EXISTS credits_by_signer ON credits (signer);
 CREATE TABLE IF NOT EXISTS unchecked (job INTEGER, step INTEGER, signer TEXT, inputs BLOB, digest TEXT);
-CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, signer TEXT, address TEXT, wei TEXT);
+CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, signer TEXT, wei TEXT);
 """
 
 
@@ -53,7 +52,6 @@ class Payment(NamedTuple):
 
     id: str
     signer: str
-    address: str
     wei: int
 
 
@@ -61,14 +59,12 @@ class GatewayAccount(msgspec.Struct):
     """What a gateway knows about one key across jobs.
 
     Attributes:
-        payout: The address that receives the key's pay.
         saved: The wei from ended jobs that are still too few to send.
-        paid: The wei that were sent to the payout address.
+        paid: The wei that were sent to the key's address.
         samples: The number of samples accepted from the key.
         is_banned: Whether it has returned a false result.
     """
 
-    payout: str
     saved: int = 0
     paid: int = 0
     samples: int = 0
@@ -104,7 +100,7 @@ class JobBook(msgspec.Struct):
 class Work(NamedTuple):
     """The outcome of one gradient: the `accepted` samples of each browser, and those that the gateway computed."""
 
-    accepted: Mapping[Visitor, int]
+    accepted: Mapping[str, int]
     unchecked: Sequence[Unchecked] = ()
     computed: int = 0
     checked: int = 0
@@ -196,8 +192,8 @@ class PayoutBook:
     def record(self, job_id: int, step: int, work: Work) -> None:
         """Credit a gradient's results. This must precede its use, or a crash would erase the trace of a lie."""
         with self._changing(job_id) as book:
-            for (signer, payout), samples in work.accepted.items():
-                account = self._account(signer) or GatewayAccount(payout)
+            for signer, samples in work.accepted.items():
+                account = self._account(signer)
                 account.samples += samples
                 self._save(signer, account)
                 book.wages.setdefault(signer, 0)
@@ -236,7 +232,7 @@ class PayoutBook:
             for signer in liars:
                 book.liars.add(signer)
                 invitations.revoke_key(self._db, signer)
-                account = self._account(signer) or GatewayAccount(signer)
+                account = self._account(signer)
                 account.is_banned = True
                 self._save(signer, account)
 
@@ -263,16 +259,6 @@ class PayoutBook:
 
     # A visitor's account
 
-    def arrive(self, visitor: Visitor) -> bool:
-        """Note where a visitor wants its pay. Return False, and store nothing, unless the visitor may get work."""
-        with self.transaction():
-            if not self._is_invited(visitor.signer):
-                return False
-            account = self._account(visitor.signer) or GatewayAccount(visitor.payout)
-            account.payout = visitor.payout
-            self._save(visitor.signer, account)
-            return True
-
     def statement(self, signer: str) -> Statement:
         """Return a key's balances, which are all zero for an unknown key."""
         with self.transaction() as db:
@@ -283,7 +269,7 @@ class PayoutBook:
                     pending += book.terms.wage(credited.get(job_id, 0))
                     certified += book.wages.get(signer, 0)
             sending = sum(payment.wei for payment in self._payments() if payment.signer == signer)
-            account = self._account(signer) or GatewayAccount(signer)
+            account = self._account(signer)
             return Statement(account, pending, certified, sending, self._is_invited(signer))
 
     # The gateway's debts
@@ -303,7 +289,7 @@ class PayoutBook:
         """Record a successful transfer. Safe to repeat."""
         with self.transaction() as db:
             if db.execute("DELETE FROM payments WHERE id = ?", (payment.id,)).rowcount:
-                account = self._known_account(payment.signer)
+                account = self._account(payment.signer)
                 account.paid += payment.wei
                 self._save(payment.signer, account)
 
@@ -319,17 +305,16 @@ class PayoutBook:
             db.execute("UPDATE jobs SET book = ? WHERE job = ?", (msgspec.json.encode(book), job_id))
 
     def _is_invited(self, signer: str) -> bool:
-        account = self._account(signer)
-        is_banned = account is not None and account.is_banned
+        is_banned = self._account(signer).is_banned
         return not is_banned and (not self.needs_invitations or invitations.is_invited(self._db, signer))
 
     def _pay(self, signer: str, wei: int) -> None:
         """Add wages to a key's savings, and make a payment of the savings if they are worth the gas."""
-        account = self._known_account(signer)
+        account = self._account(signer)
         account.saved += wei
         if account.saved >= self.min_payout:
-            row = (secrets.token_hex(16), signer, account.payout, str(account.saved))
-            self._db.execute("INSERT INTO payments VALUES (?, ?, ?, ?)", row)
+            row = (secrets.token_hex(16), signer, str(account.saved))
+            self._db.execute("INSERT INTO payments (id, signer, wei) VALUES (?, ?, ?)", row)
             account.saved = 0
         self._save(signer, account)
 
@@ -353,17 +338,12 @@ class PayoutBook:
         return {job_id: msgspec.json.decode(book, type=JobBook) for job_id, book in rows}
 
     def _payments(self) -> list[Payment]:
-        rows = self._db.execute("SELECT id, signer, address, wei FROM payments ORDER BY rowid")
-        return [Payment(name, signer, address, int(wei)) for name, signer, address, wei in rows]
+        rows = self._db.execute("SELECT id, signer, wei FROM payments ORDER BY rowid")
+        return [Payment(name, signer, int(wei)) for name, signer, wei in rows]
 
-    def _account(self, signer: str) -> GatewayAccount | None:
+    def _account(self, signer: str) -> GatewayAccount:
         row = self._db.execute("SELECT account FROM accounts WHERE signer = ?", (signer,)).fetchone()
-        return msgspec.json.decode(row[0], type=GatewayAccount) if row else None
-
-    def _known_account(self, signer: str) -> GatewayAccount:
-        account = self._account(signer)
-        assert account is not None, "every wage and payment has an account"
-        return account
+        return msgspec.json.decode(row[0], type=GatewayAccount) if row else GatewayAccount()
 
     def _save(self, signer: str, account: GatewayAccount) -> None:
         self._db.execute("REPLACE INTO accounts VALUES (?, ?)", (signer, msgspec.json.encode(account)))

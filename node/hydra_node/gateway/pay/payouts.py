@@ -99,12 +99,12 @@ class Payouts:
         """Send what is due, unless the outbox has it from before a crash. Blocking, and safe to repeat."""
 
         def transfer(payment: Payment) -> None:
-            actions.transfer(self._client, payment.address, payment.wei, f"browser-pay/{payment.id}")
+            actions.transfer(self._client, payment.signer, payment.wei, f"browser-pay/{payment.id}")
             self._ledger.mark_sent(payment)
 
         def send(payment: Payment) -> None:
-            # Anyone can name a blocked address, which must not hold up the others.
-            self._try(f"send payment {payment.id[:8]} to {payment.address}", partial(transfer, payment))
+            # The token may block an address, which must not hold up the others.
+            self._try(f"send payment {payment.id[:8]} to {payment.signer}", partial(transfer, payment))
 
         with ThreadPoolExecutor(_PARALLEL_TRANSFERS, "payout") as threads:
             list(threads.map(send, self._ledger.payments()))

@@ -1,6 +1,6 @@
 // What the data form and the list of submissions both show.
 
-import { at, h } from "./dom.js";
+import { at } from "./dom.js";
 import { language, t } from "./words.js";
 
 const MINUTE = 60;
@@ -23,15 +23,4 @@ export function showProgress(id, value, goal) {
   at(id).hidden = !goal;
   at(id).setAttribute("max", String(goal));
   at(id).setAttribute("value", String(value));
-}
-
-/** Return a table of `groups`, with a last column whose cells `describe` makes. One group is not worth a table. */
-export function groupTable(caption, groups, heading, describe) {
-  if (groups.length < 2) return "";
-  const head = [t("Group"), t("Sponsor has"), heading].map((name) => h("th", { scope: "col" }, name));
-  const rows = groups.map((each) => {
-    const name = h("th", { scope: "row" }, h("bdi", {}, each.group));
-    return h("tr", {}, name, h("td", {}, String(each.reference)), h("td", {}, describe(each)));
-  });
-  return h("table", {}, h("caption", {}, caption), h("thead", {}, h("tr", {}, head)), h("tbody", {}, rows));
 }

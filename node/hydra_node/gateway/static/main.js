@@ -2,7 +2,7 @@
 
 import { ComputeSection } from "./compute/section.js";
 import * as data from "./data/section.js";
-import { at, field, h, reporting, saveFile } from "./dom.js";
+import { at, reporting, saveFile } from "./dom.js";
 import { currentPerson, LINK } from "./person.js";
 import { mountProfile } from "./profile.js";
 import { isHosted } from "./site.js";
@@ -11,47 +11,9 @@ import * as wallet from "./wallet.js";
 import { mountWelcome } from "./welcome.js";
 import { t, translateDocument } from "./words.js";
 
-/** Return where the pay for data goes, in a few words and in full. */
-function describeAccount() {
-  if (wallet.connectedAddress()) {
-    return {
-      short: t("The pay goes to your wallet."),
-      full: t("This is your connected wallet."),
-    };
-  }
-  return {
-    short: t("The pay goes to a key in this browser. Back it up: you also need it to withdraw."),
-    full: t(
-      "This address belongs to a key that is kept only in this browser. " +
-        "Back it up: clearing site data deletes it, and its tokens with it.",
-    ),
-  };
-}
-
 function showWallet() {
-  const connected = wallet.connectedAddress();
-  const { short, full } = describeAccount();
-  at("paid-to").textContent = wallet.contributorAddress();
-  at("computing-paid-to").textContent = wallet.payoutAddress();
-  at("paid-how").textContent = full;
-  at("pay-goes").textContent = short;
-  field("payout").value = wallet.enteredAddress();
-  at("payout-form").hidden = Boolean(connected);
-  const button = (text, action) =>
-    h("button", { type: "button", class: "secondary", click: reporting("wallet-status", action) }, text);
-  const buttons = wallet
-    .wallets()
-    .map((each) => button(t("Connect {wallet}", { wallet: each.info.name }), () => wallet.connect(each)));
-  at("wallets").replaceChildren(...(connected ? [button(t("Disconnect the wallet"), wallet.disconnect)] : buttons));
+  at("paid-to").textContent = wallet.pageAccount().address;
 }
-
-at("payout-form").addEventListener(
-  "submit",
-  reporting("wallet-status", () => {
-    wallet.setPayout(field("payout").value.trim());
-    return t("Saved. It applies to what you compute from now on.");
-  }),
-);
 
 at("backup").addEventListener("click", () => {
   saveFile("hydra-key.json", wallet.backup());
@@ -90,6 +52,6 @@ if (isHosted && !currentPerson()) {
   if (isHosted) mountProfile();
   if (isHosted) keepOffline().catch((error) => console.warn("The page cannot open without a connection:", error));
   data.mount();
-  wallet.reconnect();
+  showWallet();
   new ComputeSection().mount();
 }

@@ -15,7 +15,6 @@ GroupCounts = tuple[int, int, int, int]
 
 A report may have 100,000 groups. Named tuples would take several times as long to build, while no other thread runs.
 """
-GROUP_FIELDS = ("number", "reference", "submitted", "accepted")
 
 
 class Coverage(NamedTuple):

@@ -10,7 +10,7 @@ import { readAssignment, resultBody, setSignature } from "./messages.js";
 import { retryable, Watchdog } from "./recovery.js";
 
 /** @import { EngineThread } from "./engine_thread.js" */
-/** @typedef {{offer: any, signer: any, payout: string}} Terms A job, the page's account, and the address to pay. */
+/** @typedef {{offer: any, signer: any}} Terms The job on offer, and the account that signs the results. */
 
 const FORBIDDEN = 403;
 const REJECTED = 4000; // a close code after which reconnecting is pointless
@@ -95,10 +95,11 @@ export class Connection {
   }
 
   async #greet(nonce) {
-    const { offer, signer, payout } = this.#terms;
-    this.#session = `hydra-worker:${offer.gateway}:${offer.job}:${nonce}:${payout}`;
+    const { offer, signer } = this.#terms;
+    const address = signer.address.toLowerCase();
+    this.#session = `hydra-worker:${offer.gateway}:${offer.job}:${nonce}:${address}`;
     const signature = await signer.signMessage({ message: this.#session });
-    this.#socket.send(JSON.stringify({ payout, signature }));
+    this.#socket.send(JSON.stringify({ address, signature }));
   }
 
   /** The engine gets an assignment at once, so that it computes while the previous result is signed and uploaded. */

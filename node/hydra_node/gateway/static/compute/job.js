@@ -42,8 +42,8 @@ export class Job {
 
   /** @param {Terms} terms */
   hasTerms(terms) {
-    const identify = ({ offer, signer, payout }) =>
-      JSON.stringify([offer?.gateway, offer?.job, offer?.summary, signer.address, payout]);
+    const identify = ({ offer, signer }) =>
+      JSON.stringify([offer?.gateway, offer?.job, offer?.summary, signer.address]);
     return identify(terms) === identify(this.#terms);
   }
 

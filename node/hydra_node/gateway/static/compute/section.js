@@ -5,7 +5,7 @@ import { at, field, showText } from "../dom.js";
 import { currentPerson } from "../person.js";
 import { getJson } from "../request.js";
 import * as traffic from "../traffic.js";
-import { pageAccount, payoutAddress } from "../wallet.js";
+import { pageAccount } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
 import { fetchAccount, showAccount } from "./account.js";
 import { sampleCount, size } from "./format.js";
@@ -30,8 +30,7 @@ export class ComputeSection {
   /** @type {Job | undefined} */
   #job;
   #battery;
-  #signer;
-  #payout;
+  #signer = pageAccount();
   #offer;
   #account;
   /** Why the work stopped or did not start, or "". */
@@ -44,7 +43,6 @@ export class ComputeSection {
     at("compute-no-battery").hidden = Boolean(this.#battery);
     field("compute-limit").value = String(traffic.limit());
     this.#listen();
-    this.#readWallet();
     this.#poll();
   }
 
@@ -63,16 +61,11 @@ export class ComputeSection {
       this.#update();
     });
     addEventListener("hydra-wallet", () => {
-      this.#readWallet();
+      this.#signer = pageAccount();
       this.#update();
     });
     document.addEventListener("visibilitychange", () => this.#update());
     this.#battery?.addEventListener("chargingchange", () => this.#update());
-  }
-
-  #readWallet() {
-    this.#signer = pageAccount();
-    this.#payout = payoutAddress().toLowerCase();
   }
 
   async #poll() {
@@ -117,7 +110,7 @@ export class ComputeSection {
   }
 
   #update() {
-    const terms = { offer: this.#offer, signer: this.#signer, payout: this.#payout };
+    const terms = { offer: this.#offer, signer: this.#signer };
     if (!isStarted() || !this.#job?.hasTerms(terms)) {
       this.#job?.close();
       this.#job = undefined;

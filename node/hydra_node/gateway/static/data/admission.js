@@ -6,7 +6,7 @@ import { at, showText } from "../dom.js";
 import { getJson } from "../request.js";
 import { isHosted } from "../site.js";
 import { privateKeyToAccount } from "../vendor/viem.js";
-import { contributor } from "../wallet.js";
+import { pageAccount } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
 
 const LINK = /^#invite=([1-9]\d{0,14})-([0-9a-f]{64})$/;
@@ -38,14 +38,14 @@ export function forgetLink(campaign) {
 }
 
 /** Return the query string that tells the gateway who is asking about a campaign. A host knows that already. */
-export function visitorQuery(chain, campaign) {
+export function visitorQuery(campaign) {
   if (isHosted) return "";
-  return new URLSearchParams({ account: contributor(chain).address, link_key: linkKey(campaign)?.address ?? "" });
+  return new URLSearchParams({ account: pageAccount().address, link_key: linkKey(campaign)?.address ?? "" });
 }
 
 /** Ask on which conditions the visitor may submit. The answer has a `refusal` if it may not. */
-export function fetchAdmission(chain, campaign) {
-  return getJson(`/data/campaigns/${campaign}/admission?${visitorQuery(chain, campaign)}`);
+export function fetchAdmission(campaign) {
+  return getJson(`/data/campaigns/${campaign}/admission?${visitorQuery(campaign)}`);
 }
 
 export function showAdmission(campaign, admission) {

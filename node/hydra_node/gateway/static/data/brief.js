@@ -1,7 +1,7 @@
 // What a visitor reads before it gives anything: what the campaign wants, what it pays, and what becomes of the data.
 
 import { tokens } from "../amounts.js";
-import { groupTable, showProgress, wait } from "../display.js";
+import { showProgress, wait } from "../display.js";
 import { at, field, h, showFacts, showText } from "../dom.js";
 import { getJson } from "../request.js";
 import { language, t } from "../words.js";
@@ -31,9 +31,6 @@ export function showBrief(campaign) {
   at("license").textContent = t("You give it under the license {license}.", { license });
   at("consent-text").textContent = campaign.consent;
   field("consent").checked = false;
-
-  const bonus = ({ extra_percent: extra }) => (extra ? `+${extra}%` : "–");
-  at("groups").replaceChildren(groupTable(t("Groups"), campaign.groups, t("Bonus if invited"), bonus));
 }
 
 function asksFor(campaign, kind) {

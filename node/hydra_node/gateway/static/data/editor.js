@@ -117,7 +117,7 @@ export class Editor {
 
   /** Fetch prompts if few are left, and show the current one. */
   async refresh() {
-    await this.#prompts?.fill(visitorQuery(this.#form.chain, this.#campaign.number));
+    await this.#prompts?.fill(visitorQuery(this.#campaign.number));
     if (this.#form.editor === this) this.#showPrompt();
   }
 

@@ -142,7 +142,7 @@ export class Form {
     const isChosen = () => latest.number === this.campaign.number; // the visitor may choose another meanwhile
     showNews(latest, this.chain.currency);
     if (isDue || latest.items_submitted !== this.#admittedAt) {
-      const admission = await fetchAdmission(this.chain, latest.number);
+      const admission = await fetchAdmission(latest.number);
       if (!isChosen()) return;
       this.#admittedAt = latest.items_submitted;
       await this.#admit(admission);

@@ -14,7 +14,6 @@ import { delMany, get, keys, set, update } from "../vendor/idb-keyval.js";
  * @property {string} [id] Identifies it at the gateway. Like what follows, it is known only to the browser that sent it.
  * @property {string} [title]
  * @property {string} [draft] The key of the draft that its items came from.
- * @property {any[]} [groups]
  * @property {boolean} [isReceived] Whether the gateway is known to have accepted it.
  * @property {boolean} [isWithdrawn]
  * @property {any} [status] The gateway's answer, which is stored once it is final.

@@ -1,7 +1,7 @@
 // The list of the visitor's submissions, with their progress, verdicts and pay.
 
 import { tokens } from "../amounts.js";
-import { groupTable, moment, wait } from "../display.js";
+import { moment, wait } from "../display.js";
 import { at, h, reporting } from "../dom.js";
 import { getJson } from "../request.js";
 import { isHosted } from "../site.js";
@@ -147,20 +147,12 @@ function article(form, record) {
     {},
     h("h3", {}, h("bdi", {}, record.title ?? t("Campaign {number}", { number: record.campaign }))),
     h("p", { class: "quiet" }, t("{time}. Items: {count}", { time: moment(time - Date.now() / 1000), count })),
-    !record.isWithdrawn && progress(status),
     h("p", {}, summary(record)),
     isLost(record) && h("button", { type: "button", click: retry }, t("Try again with these items")),
-    acceptance(record),
     h("ul", { class: "items" }, entries),
     canWithdraw && h("button", { type: "button", class: "secondary", click: takeBack }, t("Withdraw")),
     h("p", { id: commitment, class: "bad", role: "status" }),
   );
-}
-
-function progress({ stage, paid }) {
-  if (isHosted || paid || !STEPS.includes(stage)) return null;
-  const value = STEPS.indexOf(stage) + 1;
-  return h("progress", { "aria-label": t("Steps until the pay"), value, max: STEPS.length + 1 });
 }
 
 /** @param {records.Submission} record */
@@ -193,13 +185,4 @@ function verdict({ scores, reasons, fault }, index) {
   if (scores[index]) return h("div", { class: "verdict good" }, t("Accepted"));
   const reason = fault ? t("the validators could not read it") : (REASONS[reasons[index]] ?? t("no reason given"));
   return h("div", { class: "verdict bad" }, t("Rejected: {reason}", { reason }));
-}
-
-/** Return how each group fared in a scored campaign. The names were saved with the submission. */
-function acceptance({ groups = [], status }) {
-  const counts = new Map(status.groups?.map((each) => [each.number, each]));
-  const scored = groups
-    .filter((each) => counts.has(each.number))
-    .map((each) => ({ ...each, ...counts.get(each.number) }));
-  return groupTable(t("From all contributors"), scored, t("Accepted"), (each) => `${each.accepted}/${each.submitted}`);
 }

@@ -2,7 +2,7 @@
 
 import { at, field, showText } from "../dom.js";
 import { post } from "../request.js";
-import { contributor } from "../wallet.js";
+import { pageAccount, signCommit, signRedemption } from "../wallet.js";
 import { t } from "../words.js";
 import { linkKey, requireAsShown } from "./admission.js";
 import { columnsAsked, encode, previewItem } from "./items.js";
@@ -53,18 +53,16 @@ export async function submit(form) {
 async function send(form) {
   const { items, admission: shown } = form;
   const { number } = form.campaign;
-  const signer = contributor(form.chain);
-  const sender = { campaign: number, account: signer.address };
+  const account = pageAccount().address;
 
   showText("data-status", t("Uploading …"));
-  const redemption = await signer.signRedemption(number, linkKey(number));
-  const { id, ...lot } = await upload(items, { ...sender, redemption });
+  const redemption = await signRedemption(form.chain, number, linkKey(number));
+  const { id, ...lot } = await upload(items, { campaign: number, account, redemption });
   requireAsShown(shown, lot, items.length);
-  showText("data-status", t("Signing …"));
-  const signature = await signer.signCommit(number, lot);
+  const signature = await signCommit(form.chain, number, lot);
 
   // Recorded first: the gateway may accept the submission even if its answer is lost.
-  const record = describeSubmission(items, { id, commitment: lot.commitment, account: signer.address });
+  const record = describeSubmission(items, { id, commitment: lot.commitment, account });
   await records.add(record, items);
   await post(`/data/submissions/${id}`, { signature }).catch(async (error) => {
     if (error.status < 500) await records.forget(record);
@@ -76,10 +74,10 @@ async function send(form) {
 /** Return the record of a submission. It has previews of the items, but clips are too large to stay. */
 export function describeSubmission(items, receipt) {
   const [{ campaign, draft }] = items;
-  const { number, title, groups } = campaign;
+  const { number, title } = campaign;
   const previews = items.map((item) => previewItem(columnsAsked(campaign, "each"), item).filter((cell) => !cell.clip));
   const [count, time] = [items.length, Date.now() / 1000];
-  return { ...receipt, campaign: number, draft, title, groups, count, time, items: previews };
+  return { ...receipt, campaign: number, draft, title, count, time, items: previews };
 }
 
 /** Upload items and return the answer. Throws an error that `isHeldBack` if they stay because of personal data. */

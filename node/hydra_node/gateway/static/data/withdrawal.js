@@ -5,7 +5,7 @@ import { askVisitor, h } from "../dom.js";
 import { currentAccount } from "../person.js";
 import { getJson, post } from "../request.js";
 import { isHosted } from "../site.js";
-import { contributorAddress, signerOf } from "../wallet.js";
+import { pageAccount, signRevocation } from "../wallet.js";
 import { t } from "../words.js";
 import * as records from "./records.js";
 
@@ -16,7 +16,7 @@ export const committed = new Set();
 
 /** List what the visitor's account has submitted elsewhere, as on another phone. It asks once, unless `isDue`. */
 export async function recoverSubmissions(isDue) {
-  const account = currentAccount || contributorAddress();
+  const account = currentAccount || pageAccount().address;
   if (recovered.has(account) && !isDue) return;
   const listed = await getJson(`/data/accounts/${account}`);
   for (const { campaign, commitment, withdrawn, item_count: count, time } of listed) {
@@ -31,7 +31,7 @@ export async function recoverSubmissions(isDue) {
 /** Withdraw a submission, if the visitor confirms that. */
 export async function withdraw(chain, record) {
   const { campaign, account, commitment } = record;
-  const signer = isHosted ? undefined : signerOf(chain, record);
+  const proof = isHosted ? {} : { account, signature: await signRevocation(chain, record) };
   const effects = [
     t("It is left out of all later training. Models and copies that already exist cannot be recalled."),
     isHosted
@@ -39,7 +39,6 @@ export async function withdraw(chain, record) {
       : t("If the campaign is still open, you are not paid for it. You cannot undo this."),
   ].map((text) => h("p", {}, text));
   if (!(await askVisitor(t("Withdraw this submission?"), effects, { yes: t("Yes, withdraw it") }))) return;
-  const proof = signer && { account, signature: await signer.signRevocation(campaign, commitment) };
   await post("/data/withdrawals", { campaign, commitment, ...proof });
   await records.change(record, { isWithdrawn: true });
   await records.releaseItems(record);
