@@ -28,8 +28,7 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import Gradient, empty_trace
 from hydra_node.gateway.compute.pool import ComputeOptions
-from hydra_node.gateway.pay.ledger import PayoutBook
-from hydra_node.gateway.pay.wages import WageTerms
+from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms
 
 MODE = result.Mode.LOCAL
 PARAMETERS = 483_466

@@ -34,7 +34,7 @@ class Device(NamedTuple):
 
 
 def account_of(number: int) -> str:
-    """Return a key that is paid to its own address."""
+    """Return the address of the phone with this number."""
     return f"0x{number + 0x1000:040x}"
 
 

@@ -35,7 +35,7 @@ from hydra_node.datasets import cells, items, parquet
 from hydra_node.datasets.campaign_manifest import load_reference
 from hydra_node.datasets.columns import Column, to_node
 from hydra_node.errors import HydraError
-from hydra_node.gateway.data import examples, uploads
+from hydra_node.gateway.data import previews, uploads
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
@@ -349,9 +349,9 @@ async def _prompts(attack: _Attack) -> None:
 @_case("reference: examples for the page")
 async def _examples(attack: _Attack) -> None:
     for columns, packed, _ in _dense_payloads():
-        await attack.send(attack.in_thread(examples.read_examples, str(attack.file(packed)), RowView(columns)))
+        await attack.send(attack.in_thread(previews.read_examples, str(attack.file(packed)), RowView(columns)))
     crowded = str(attack.file(_crowded_payload()))
-    await attack.send(attack.in_thread(examples.read_examples, crowded, RowView((_NUMBER, _CHAT))), "commas")
+    await attack.send(attack.in_thread(previews.read_examples, crowded, RowView((_NUMBER, _CHAT))), "commas")
 
 
 @_case("dataset: items of a campaign, each value counted as at least 32 bytes")

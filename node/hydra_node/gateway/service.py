@@ -11,7 +11,7 @@ from typing import Annotated
 from aiohttp.web import AbstractRouteDef
 from msgspec import Meta
 
-from hydra_node.chain.amounts import ETHER, Currency
+from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.client.client import Client
@@ -21,8 +21,7 @@ from hydra_node.events import GatewayStarted, Listener, Notice, Topic
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.compute.routes import ComputeService
 from hydra_node.gateway.compute.tabs import LentTabs
-from hydra_node.gateway.data.budget import Cost
-from hydra_node.gateway.data.rationing import RationedRelayer
+from hydra_node.gateway.data.budget import Cost, RationedRelayer
 from hydra_node.gateway.data.routes import DataApi
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
@@ -44,7 +43,6 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
-from hydra_node.session.session import Session
 from hydra_node.system.options import Flag, Options
 from hydra_node.system.spelling import api_function
 
@@ -81,8 +79,6 @@ class GatewayOptions(Options):
     """Pay only for these campaigns. Default: all."""
     stake: Amount = ""
     """Stake this much in total, and train jobs with the browsers' help."""
-    job: Annotated[int | None, Meta(ge=1)] = None
-    """Train only this job."""
     commission: Annotated[float, Meta(ge=0, le=100)] = 10.0
     """Percentage of the browsers' pay to keep."""
     check_rate: Annotated[float, Meta(ge=0, le=1)] = 0.05
@@ -93,7 +89,7 @@ class GatewayOptions(Options):
             raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
-        if not (self.stake or self.job):
+        if not self.stake:
             for flag in self.changed_flags("commission", "check_rate"):
                 raise InvalidOptionError(f"{flag} has no effect without --stake", remedy="remove it, or add --stake")
 
@@ -114,30 +110,28 @@ def run_gateway(
     address, port = parse_listen(options.web)
     tls = load_certificate(options.certificate, options.key)
     session = client.session
-    translation = _load_translation(options.translation, session)
+    translation = Translation.load(options.translation) if options.translation else None
+    if translation and (gaps := translation.describe_gaps()):
+        session.note(gaps)
     node = WalletNode(session)
     limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
-    _check_numbers(chain, options)
-    budget = _relay_budget(options, chain.currency)
+    _check_campaigns(chain, options.campaigns)
+    tokens = chain.currency.parse(str(options.relay_budget))
+    budget = Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
     least = chain.currency.at_least(MIN_PAYOUT)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
-    trains = bool(stake or options.job)
     terms = ComputeOptions(round(100 * options.commission), options.check_rate, PROBATION if people else 0)
     ledger_file = ledger_path(chain, node.folder)
 
     async def work(host: Host, compute: ComputeService, payouts: Payouts, me: Registration, report: Listener) -> None:
-        trainer = TrainerOptions(
-            node.folder / "training", options.job, stake, follow=not options.job, remote=compute, owed=payouts.owed
-        )
+        trainer = TrainerOptions(node.folder / "training", stake=stake, follow=True, remote=compute, owed=payouts.owed)
         if compute.tabs:  # people lend their tabs whatever a job pays, as long as it advances
             trainer = replace(trainer, pause_reason=compute.tabs.pause_reason, min_pay=1)
             report = compute.tabs.observing(report)
         train = partial(train_within, limits, host, chain, trainer, session=session, me=me, report=report)
-        while trains:
+        while stake:
             await _train_until_it_ends(train, payouts, compute.tabs, report)
-            if options.job:
-                break
         await asyncio.Event().wait()
 
     async def run(report: Listener) -> None:
@@ -151,7 +145,7 @@ def run_gateway(
         ):
             payouts = Payouts(chain, host, ledger, report)
             tabs = LentTabs(people.book, ledger) if people else None
-            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains, tabs=tabs)
+            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=stake > 0, tabs=tabs)
             routes = [*compute.routes(), *more_routes]
             if people is None or tabs is None:
                 rationed = RationedRelayer(host, chain, budget, options.campaigns, payouts.owed)
@@ -174,7 +168,7 @@ def run_gateway(
                 url = options.public_url or link(address, chosen, secure=tls is not None)
                 with ledger.transaction() as db:
                     invitations.remember_page(db, url)
-                report(GatewayStarted(_describe_start(url, chosen, trains=trains), url, chosen, str(host.address)))
+                report(GatewayStarted(_describe_start(url, chosen, trains=stake > 0), url, chosen, str(host.address)))
                 await race(work(host, compute, payouts, me, report), payouts.run())
 
     return session.start(run, daemon=chain)
@@ -199,13 +193,11 @@ async def _train_until_it_ends(
         await asyncio.sleep(RESTART_SECONDS)
 
 
-def _load_translation(file: Path | None, session: Session) -> Translation | None:
-    if file is None:
-        return None
-    translation = Translation.load(file)
-    if gaps := translation.describe_gaps():
-        session.note(gaps)
-    return translation
+def _check_campaigns(chain: ChainClient, numbers: Sequence[int]) -> None:
+    """Raise NoSuchJobError if one of the numbers belongs to a training job and not to a campaign."""
+    for number in numbers:
+        if number <= chain.escrow.job_count():  # a higher number may belong to a campaign that opens later
+            require_job(chain, number, Kind.CAMPAIGN)
 
 
 def _describe_start(url: str, port: int, *, trains: bool) -> str:
@@ -215,17 +207,3 @@ def _describe_start(url: str, port: int, *, trains: bool) -> str:
     if trains:
         return text + "\nonly invited devices compute; to invite one that you trust: hydra-node device invite"
     return text + "\nit only collects data; to train with browsers too, pass --stake"
-
-
-def _relay_budget(options: GatewayOptions, currency: Currency) -> Cost:
-    tokens = currency.parse(str(options.relay_budget))
-    return Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
-
-
-def _check_numbers(chain: ChainClient, options: GatewayOptions) -> None:
-    """Raise NoSuchJobError if a training job is named as a campaign, or the reverse."""
-    for number in options.campaigns:
-        if number <= chain.escrow.job_count():  # a higher number may belong to a campaign that opens later
-            require_job(chain, number, Kind.CAMPAIGN)
-    if options.job and options.job <= chain.escrow.job_count():
-        require_job(chain, options.job, Kind.TRAINING)

@@ -11,9 +11,10 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import cached_property
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
+import msgspec
 from aiohttp import EMPTY_PAYLOAD, StreamReader, hdrs, web
 from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler, Middleware
@@ -24,6 +25,7 @@ from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 
 MAX_CONNECTIONS = 2048
 BACKLOG = 2048
@@ -107,6 +109,33 @@ class _Connection(web.RequestHandler):
 def client_key(request: web.Request) -> str:
     """Return whose limits a request counts toward: those of its identified caller, or else of its subnet."""
     return request[_CLIENT]
+
+
+def parse_query(request: web.Request, kind: type[T]) -> T:
+    """Return the parameters in a request's URL as the struct `kind`. Raises HTTPBadRequest if they do not fit it."""
+    try:
+        return msgspec.convert(dict(request.query), kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
+
+
+def parse_json(body: bytes | bytearray, kind: type[T], *, strict: bool = True) -> T:
+    """Decode an untrusted JSON body as the type `kind`. Raises HTTPBadRequest if it does not fit that type.
+
+    Unless `strict`, a string such as "5" is accepted for a number, since that is how HTML forms send numbers.
+    """
+    try:
+        return msgspec.json.decode(body, type=kind, strict=strict)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
+
+
+async def read_json(request: web.Request, kind: type[T]) -> T:
+    """Read a JSON body of at most `MAX_BODY_BYTES` as the type `kind`. Raises HTTPBadRequest, also if it stalls."""
+    try:
+        return parse_json(await asyncio.wait_for(request.read(), IDLE_SECONDS), kind)
+    except (TimeoutError, ConnectionError):
+        raise web.HTTPBadRequest(text="The upload stalled. Try again.") from None
 
 
 class _ShortReads(asyncio.BufferedProtocol):

@@ -21,9 +21,8 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.errors import InvalidOptionError
-from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
-from hydra_node.gateway.pay.wages import WageTerms
 from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.sponsor.jobs.price import parse_reward, quote

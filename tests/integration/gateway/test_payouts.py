@@ -13,9 +13,8 @@ import pytest
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.tx.outbox import OutboxEntry
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
-from hydra_node.gateway.pay.wages import WageTerms
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,9 @@ from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.gateway.data.budget import DAY_SECONDS, Cost, RelayRefusedError
-from hydra_node.gateway.data.rationing import RationedRelayer, UnsignedUpload
+from hydra_node.gateway.data.budget import Cost, RationedRelayer, UnsignedUpload
+from hydra_node.gateway.data.relayer import DAY_SECONDS
+from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.gateway.service import GatewayOptions
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host

@@ -13,8 +13,7 @@ from harness.virtual_phones import account_of, invite
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.gateway.pay import payouts
-from hydra_node.gateway.pay.ledger import PayoutBook, Work
-from hydra_node.gateway.pay.wages import WageTerms
+from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol import settlements

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from hydra_node.datasets import items
-from hydra_node.gateway.data.examples import _read_and_discard
+from hydra_node.gateway.data.previews import _read_and_discard
 from hydra_node.p2p.host import Host
 from tests.support.items import array_view, raw_item
 

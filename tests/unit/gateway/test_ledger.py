@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 from harness.virtual_phones import account_of, invite
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, Work
-from hydra_node.gateway.pay.wages import WageTerms
+from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, WageTerms, Work
 
 RATE, WAGE = 10, 9
 TERMS = WageTerms(RATE, commission=1000)

@@ -21,11 +21,11 @@ from hydra_node.chain.events import store
 from hydra_node.chain.events.archive import INDEXES, Archive
 from hydra_node.chain.events.logs import LogDecoder, LogRecord
 from hydra_node.daemon.duties import DutyList
-from hydra_node.gateway.data import rationing
+from hydra_node.gateway.data import budget
 from hydra_node.gateway.data import relayer as module
-from hydra_node.gateway.data.budget import DAY_SECONDS, Cost, RelayRefusedError
-from hydra_node.gateway.data.rationing import RationedRelayer
-from hydra_node.gateway.data.relayer import REVISITED_PER_TICK, Relayed
+from hydra_node.gateway.data.budget import Cost, RationedRelayer
+from hydra_node.gateway.data.relayer import DAY_SECONDS, REVISITED_PER_TICK, Relayed
+from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.roles.contributor.admission import find_admission
@@ -110,7 +110,7 @@ class Page:
 def no_chain(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "chain_name", lambda _rpc: "chain")
     monkeypatch.setattr(module, "finality_seconds", lambda _client: 0)
-    monkeypatch.setattr(rationing, "market_fees", lambda _rpc: MagicMock(limit=1))
+    monkeypatch.setattr(budget, "market_fees", lambda _rpc: MagicMock(limit=1))
     monkeypatch.setattr(actions, "max_submission_fee", lambda *_, **__: 0)
 
 
@@ -171,7 +171,7 @@ def test_each_person_is_paid_once_and_at_once(tmp_path: Path, monkeypatch: pytes
 def test_uploads_whose_commitments_fail_use_up_their_invitation(tmp_path: Path) -> None:
     page = Page(tmp_path, count=1)
     page.emit(events.Invited, invitation=person(9), max_items=ITEMS)
-    for number in range(1, 1 + rationing.INVITATION_FILLS):
+    for number in range(1, 1 + budget.INVITATION_FILLS):
         failed = replace(record(number, people=1), account=person(9), invitation=person(9), size=0)
         page.relayer.submissions[failed.id] = page.relayer._admit(failed)
     with pytest.raises(RelayRefusedError, match="no more fees"):

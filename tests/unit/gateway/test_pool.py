@@ -20,9 +20,8 @@ from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.compute import pool, schedule
 from hydra_node.gateway.compute.pool import NOT_INVITED, ComputeOptions, Idleness
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook, Work
+from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work
 from hydra_node.gateway.pay.tracing import find_liars
-from hydra_node.gateway.pay.wages import WageTerms
 from hydra_node.gateway.protocol import result_digest
 from tests.support.browser_job import program, samples
 

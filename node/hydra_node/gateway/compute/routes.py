@@ -7,6 +7,7 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Annotated, Any
 
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
@@ -20,15 +21,15 @@ from hydra_node.gateway.compute import sandboxed
 from hydra_node.gateway.compute.download import MAX_MEMORY_BYTES, Download
 from hydra_node.gateway.compute.pool import NOT_INVITED, Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.compute.tabs import LINK_ENDED, LentTabs
-from hydra_node.gateway.pay.accounts import AccountApi
-from hydra_node.gateway.pay.ledger import PayoutBook
-from hydra_node.gateway.pay.wages import WageTerms
-from hydra_node.gateway.people.book import Person
+from hydra_node.gateway.pay import invitations
+from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms
+from hydra_node.gateway.people.access import person_of
+from hydra_node.gateway.people.book import Person, PersonState
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.protocol.jobs.job_files import StoredJob
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.web.server import client_key
+from hydra_node.web.server import client_key, read_json
 
 MAX_BROWSERS = 256
 MAX_PER_SUBNET = 64
@@ -43,6 +44,11 @@ DEADLINE_FACTOR = 4
 DEADLINE_SECONDS = 30.0
 WRITE_BYTES = 1 << 16  # of a file at a time, so that a slow client holds little memory
 REJECTED = 4000  # a close code after which the page does not reconnect
+
+
+class _Redemption(msgspec.Struct):
+    secret: Annotated[str, msgspec.Meta(max_length=64)]
+    signer: protocol.Address
 
 
 @dataclass(eq=False)
@@ -111,15 +117,18 @@ class ComputeService:
         self.tabs = tabs
         self._offer: _Offer | None = None
         self._greeting_turn = asyncio.Lock()  # or a flood would take the threads and the ledger from the trainer
+        self._account_turn = asyncio.Lock()  # for the same reason, since anybody can ask about accounts
 
     def routes(self) -> list[web.AbstractRouteDef]:
-        accounts = AccountApi(self._client, self._ledger, self._why_idle, trains=self._trains)
-        return [
-            web.get("/compute/offer", self._describe),
+        routes: list[web.AbstractRouteDef] = [
+            web.get("/compute/offer", self._describe_offer),
             web.get("/compute/files/{name}", self._file, allow_head=False),
             web.get("/compute/socket/{job:[0-9]{1,18}}", self._socket),
-            *(accounts.routes_for_people() if self.tabs else accounts.routes()),
         ]
+        if self.tabs:  # a host's page has no invitations for devices, and shows nobody another person's account
+            return [*routes, web.get("/compute/accounts/{signer}", self._show_own_account)]
+        routes.append(web.get("/compute/accounts/{signer:0x[0-9a-f]{40}}", self._show_account))
+        return [*routes, web.post("/compute/invitations", self._redeem)]
 
     def admit(self, spec: TrainingSpec) -> None:
         if not spec.browsers:
@@ -149,7 +158,7 @@ class ComputeService:
             for connection in offer.connections:
                 connection.close(WSCloseCode.GOING_AWAY, "The job has paused or ended.")
 
-    async def _describe(self, request: web.Request) -> web.StreamResponse:
+    async def _describe_offer(self, request: web.Request) -> web.StreamResponse:
         if self.tabs and "cores" in request.query:
             await self.tabs.note_tab(request, lambda person: bool(self._offer and self._offer.pool.browsers_of(person)))
         offer = self._offer
@@ -184,6 +193,45 @@ class ComputeService:
             for start in range(0, len(part), WRITE_BYTES):
                 await response.write(part[start : start + WRITE_BYTES])
         return response
+
+    async def _show_own_account(self, request: web.Request) -> web.StreamResponse:
+        person = person_of(request)
+        async with self._account_turn:
+            account = await asyncio.to_thread(self._describe_account, person.account.lower())
+        return web.json_response(account | {"invited": person.state is PersonState.CONFIRMED})
+
+    async def _show_account(self, request: web.Request) -> web.StreamResponse:
+        async with self._account_turn:
+            return web.json_response(await asyncio.to_thread(self._describe_account, request.match_info["signer"]))
+
+    async def _redeem(self, request: web.Request) -> web.StreamResponse:
+        asked = await read_json(request, _Redemption)
+
+        def redeem() -> dict[str, Any]:
+            with self._ledger.transaction() as db:
+                invitations.redeem(db, asked.secret, asked.signer)
+            return self._describe_account(asked.signer)
+
+        async with self._account_turn:
+            return web.json_response(await asyncio.to_thread(redeem))
+
+    def _describe_account(self, signer: str) -> dict[str, Any]:
+        statement = self._ledger.statement(signer)
+        account = statement.account
+        return {
+            "currency": msgspec.to_builtins(self._client.currency),
+            "trains": self._trains,
+            "samples": account.samples,
+            "pending_wei": str(statement.pending),
+            "certified_wei": str(statement.certified),
+            "saved_wei": str(account.saved),
+            "sending_wei": str(statement.sending),
+            "paid_wei": str(account.paid),
+            "min_payout_wei": str(self._ledger.min_payout),
+            "invited": statement.is_invited,
+            "banned": account.is_banned,
+            "waiting": self._why_idle(signer),
+        }
 
     def _why_idle(self, signer: str) -> str:
         offer = self._offer

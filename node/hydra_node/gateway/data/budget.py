@@ -1,20 +1,43 @@
-"""Admission of relayed submissions. Accounts are free, so the limits that matter apply to subnets and to the total."""
+"""The relayer of a public gateway, which takes submissions from anybody, and therefore rations what it spends on them.
+
+The gateway never has a visitor's key. An upload first becomes a draft, and is stored once the visitor has signed that.
+"""
 
 from collections import Counter
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
 
-from hydra_node.errors import HydraError
+from hydra_node.chain.addresses import ZERO_ADDRESS
+from hydra_node.chain.bindings.events import BondSettled, Invited
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.tx.fees import market_fees
+from hydra_node.chain.wallet.signatures import recover_typed_data_signer
+from hydra_node.datasets import items
+from hydra_node.gateway.data.relayer import DAY_SECONDS, Relayed, Relayer, RelayStage
+from hydra_node.gateway.data.uploads import RelayRefusedError
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.budget_queue import free_items, intake_of
+from hydra_node.roles.contributor.admission import (
+    commit_authorization,
+    find_admission,
+    redemption_message,
+)
 
-DAY_SECONDS = 86_400
-MAX_DAILY = 256
-MAX_DAILY_PER_ACCOUNT = 8
 SHARE = 4
 """A subnet may use 1/SHARE of what the others leave, so n subnets still leave (1 - 1/SHARE)^n of the budget."""
+MAX_CAMPAIGNS = 20
+FEE_DIVISOR = 3
+"""Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
+INVITATION_FILLS = 2
+"""How many times over the gateway pays for an invitation's items.
 
-
-class RelayRefusedError(HydraError):
-    """The gateway does not pay for a submission."""
+A withdrawal frees the invitation but not the campaign's room, so one visitor could otherwise use up that of all others.
+"""
+SUBMISSION_GAS = 950_000
+"""The gas of one submission: approval, commitment, reveal, claim and the bond's return."""
+_UNFINISHED = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
 
 
 class Cost(NamedTuple):
@@ -26,16 +49,10 @@ class Cost(NamedTuple):
 
 
 class BudgetCharge(NamedTuple):
-    """What a submission still takes from the budget. It is `recent` for a day.
-
-    `reserved_gas` is the wei that the wallet must still hold in order to complete the submission.
-    """
+    """What a submission still takes from the budget, and the wei of `reserved_gas` that completing it may need."""
 
     subnet: str
-    account: str
     cost: Cost
-    recent: bool = True
-    is_invited: bool = False
     reserved_gas: int = 0
 
 
@@ -47,32 +64,168 @@ def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool
 
 def admit(budget: Cost, charges: Sequence[BudgetCharge], new: BudgetCharge) -> None:
     """Raise RelayRefusedError unless `new` fits beside the `charges` of earlier submissions."""
-
-    def fits(resource: str) -> bool:
+    # This holds for invited visitors too, because anybody can open a campaign and invite itself.
+    for index, resource in enumerate(("token", "gas", "disk")):
         used = Counter[str]()
         for each in charges:
-            used[each.subnet] += getattr(each.cost, resource)
-        return fits_share(used, new.subnet, getattr(new.cost, resource), getattr(budget, resource))
+            used[each.subnet] += each.cost[index]
+        if not fits_share(used, new.subnet, new.cost[index], budget[index]):
+            raise RelayRefusedError(
+                f"your network has used its share of the gateway's {resource} budget", remedy="tell its operator"
+            )
 
-    # These hold for invited visitors too, because anybody can open a campaign and invite itself.
-    if not fits("tokens"):
-        raise RelayRefusedError(
-            "your network has used its share of the gateway's token budget", remedy="tell its operator"
-        )
-    if not fits("gas"):
-        raise RelayRefusedError(
-            "your network has used its share of the gateway's gas budget", remedy="tell its operator"
-        )
-    if not fits("disk"):
-        raise RelayRefusedError(
-            "your network has used its share of the gateway's disk budget", remedy="tell its operator"
-        )
 
-    # A class shares one address, and may submit item by item. Its campaign bounds the number of its submissions.
-    if new.is_invited:
-        return
-    counted = [each for each in charges if each.recent and not each.is_invited]
-    if [each.account for each in counted].count(new.account) >= MAX_DAILY_PER_ACCOUNT:
-        raise RelayRefusedError("this account has reached its daily number of submissions", remedy="try again tomorrow")
-    if not fits_share(Counter(each.subnet for each in counted), new.subnet, 1, MAX_DAILY):
-        raise RelayRefusedError("your network has reached its daily number of submissions", remedy="try again tomorrow")
+@dataclass(frozen=True, slots=True)
+class UnsignedUpload:
+    """An upload that awaits the contributor's signature of `authorization`."""
+
+    submission: Relayed
+    payload: bytes
+    authorization: dict[str, Any]
+
+
+class RationedRelayer(Relayer):
+    """Commits, reveals, serves and claims for anonymous contributors, within a budget.
+
+    Args:
+        host: The node that serves the data.
+        client: Client with the paying wallet.
+        budget: Limits on a day's fees plus unreturned bonds, on a day's gas, and on stored data.
+        campaigns: The campaigns to pay for; empty for all.
+        owed: Returns the wei in the wallet that belong to others. May block.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        client: ChainClient,
+        budget: Cost,
+        campaigns: Collection[int] = (),
+        owed: Callable[[], int] = lambda: 0,
+    ) -> None:
+        super().__init__(host, client)
+        self._budget = budget
+        self._allowed = campaigns
+        self._owed = owed
+        self._charges: dict[str, BudgetCharge] = {}  # as of each submission's last turn; they only fall with time
+
+    def _offered(self, campaigns: list[int]) -> list[int]:
+        """Return the best-funded campaigns. Opening burns a share of the reward, so hiding another one is not cheap."""
+        allowed = [each for each in campaigns if not self._allowed or each in self._allowed]
+        rewards = {each: lifecycle.job_state(self._history, each).reward for each in allowed}
+        return sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]
+
+    def _observe(self, submission: Relayed, stage: RelayStage) -> None:
+        self._charges[submission.id] = self._charge(submission, stage)
+
+    def _forget(self, key: str) -> None:
+        super()._forget(key)
+        self._charges.pop(key, None)
+
+    # Admission. These methods block.
+
+    def draft(
+        self, campaign: int, found: Sequence[items.Item], *, account: str, subnet: str, redemption: bytes = b""
+    ) -> UnsignedUpload:
+        """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal.
+
+        With an invitation link, `redemption` is its key's signature for `account`.
+        """
+        new, payload = self._pack(campaign, found, account)
+        link_key = self._link_key(campaign, account, redemption)
+        admission = find_admission(self._history, campaign, account, link_key, policy=self.policy(campaign))
+        lot = admission.lot(new.commitment, new.item_count)
+        new = replace(
+            new, subnet=subnet, invitation=lot.invitation, min_unchecked=lot.min_unchecked, redemption=redemption
+        )
+        authorization = commit_authorization(self.client, campaign, account, lot)
+        return UnsignedUpload(self._admit(new), payload, authorization)
+
+    def accept(self, draft: UnsignedUpload, signature: bytes) -> None:
+        """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
+        new = replace(draft.submission, signature=signature, created_at=self.now)
+        if recover_typed_data_signer(draft.authorization, signature) != new.account:
+            raise RelayRefusedError("the signature is not the contributor's", remedy="sign with the connected account")
+        with self._admission:
+            # Only the account's owner may learn this, or anybody could test guesses at its answers.
+            if self._find_repeated(new):
+                raise RelayRefusedError("these items have already been submitted")
+            new = self._admit(new)
+            if self.client.submissions.nonces(new.account) != draft.authorization["message"]["nonce"]:
+                raise RelayRefusedError("the signature is out of date", remedy="submit again")
+            self._keep(new, draft.payload)
+
+    def _link_key(self, campaign: int, account: str, redemption: bytes) -> str:
+        if not redemption:
+            return ""
+        key = recover_typed_data_signer(redemption_message(self.client, campaign, account), redemption)
+        if key is None:
+            raise RelayRefusedError("the invitation's signature is malformed", remedy="open the link again")
+        return key
+
+    def _admit(self, new: Relayed) -> Relayed:
+        """Return the submission with its costs, or raise RelayRefusedError."""
+        client = self.client
+        if not self._is_open(new.campaign):
+            raise RelayRefusedError(f"campaign {new.campaign} has closed")
+        active = filter(None, map(self.submissions.get, list(self._active)))
+        queued = [each for each in active if self._stage(each) is RelayStage.QUEUED]
+        if any(each.account == new.account for each in queued):  # both signatures would have the same nonce
+            raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
+        fee = self._max_fee(new, [each for each in queued if each.campaign == new.campaign])
+        new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
+        charges = list(self._charges.values())
+        admit(self._budget, charges, self._charge(new, RelayStage.QUEUED))
+        ether = client.rpc.balance_of(client.address)
+        tokens = client.token.balance_of(client.address) - self._owed()
+        if tokens < self._deposits([*queued, new]) or ether < new.gas + sum(each.reserved_gas for each in charges):
+            raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
+        return new
+
+    def _max_fee(self, new: Relayed, ahead: Sequence[Relayed]) -> int:
+        """Return the wei to offer for a submission that follows the queued ones `ahead`, or raise RelayRefusedError."""
+        terms = self._terms(new.campaign)
+        taken = self.client.submissions.intake(new.campaign)
+        counts = [each.item_count for each in ahead]
+        has_room = taken.item_count + sum(counts) + new.item_count <= terms.max_total_items
+        if not has_room or taken.submissions + len(ahead) >= terms.max_submissions:
+            raise RelayRefusedError(f"campaign {new.campaign} is full")
+        invited = new.invitation != ZERO_ADDRESS
+        if invited and any(each.invitation == new.invitation for each in ahead):
+            raise RelayRefusedError("the invitation is being used by another account")
+        uninvited = sum(each.item_count for each in (*ahead, new) if each.invitation == ZERO_ADDRESS)
+        if not invited and uninvited > free_items(self._history, new.campaign):
+            raise RelayRefusedError("others came first, and the budget no longer covers all of these items")
+        fee = actions.max_submission_fee(self.client, new.campaign, new.item_count, invited=invited, queued=counts)
+        fees = intake_of(self._history, new.campaign).fees[self.client.address]
+        fees += sum(each.max_fee for each in ahead) + fee
+        fee_limit = lifecycle.job_state(self._history, new.campaign).reward // FEE_DIVISOR
+        if fees > fee_limit or self._overuses_invitation(new):
+            raise RelayRefusedError(
+                "this gateway pays no more fees for the campaign", remedy="use another gateway, or the command line"
+            )
+        return fee
+
+    def _overuses_invitation(self, new: Relayed) -> bool:
+        """Return whether a submission exceeds `INVITATION_FILLS`, after those that the gateway has stored.
+
+        Those whose commitments have failed count too. They take the disk, and their sender can make them fail.
+        """
+        invited = self._history.latest(Invited, job_id=new.campaign, invitation=new.invitation)
+        same_invitation = (each for each in self.submissions.values() if each.invitation == new.invitation)
+        sent = sum(each.item_count for each in same_invitation if each.campaign == new.campaign)
+        return invited is not None and sent + new.item_count > INVITATION_FILLS * invited.max_items
+
+    def _charge(self, each: Relayed, stage: RelayStage) -> BudgetCharge:
+        event = self._commit_event(each)
+        settled = self._events(BondSettled, each)
+        recent = self.now < each.created_at + DAY_SECONDS
+        if settled:  # a burned bond is a cost of the day on which it is burned
+            holds_bond = not settled[0].returned and self.now < settled[0].timestamp + DAY_SECONDS
+        else:
+            holds_bond = recent or event is not None
+        bond = self._terms(each.campaign).bond if holds_bond else 0
+        fee = event.fee if event else each.max_fee
+        cost = Cost(fee + bond, each.gas, each.size) if recent else Cost(bond, 0, each.size)
+        reserved_gas = each.gas if stage in _UNFINISHED else 0
+        return BudgetCharge(each.subnet, cost, reserved_gas)

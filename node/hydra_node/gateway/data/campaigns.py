@@ -24,6 +24,7 @@ from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, most_needed_prompts
 from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.web.server import parse_json, parse_query
 
 MAX_WORKERS = 2
 STALL_SECONDS = 60.0
@@ -207,11 +208,8 @@ def _hash(prompt: items.Item) -> str:
 
 async def _read_list(request: web.Request, kind: type[T]) -> T:
     """Return the prompts that a request's JSON body names, as a `kind`. Raises an HTTP error."""
-    body = b"".join([chunk async for chunk in read_chunks(request, MAX_PASSED_BYTES)])
-    try:
-        return msgspec.json.decode(body, type=kind)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
+    chunks = [chunk async for chunk in read_chunks(request, MAX_PASSED_BYTES)]
+    return parse_json(b"".join(chunks), kind)
 
 
 async def read_chunks(request: web.Request, limit: int) -> AsyncIterator[bytes]:
@@ -225,11 +223,3 @@ async def read_chunks(request: web.Request, limit: int) -> AsyncIterator[bytes]:
             yield chunk
     except (TimeoutError, ConnectionError):
         raise web.HTTPRequestTimeout(text="The upload stalled. Try again.") from None
-
-
-def parse_query(request: web.Request, kind: type[T]) -> T:
-    """Return the parameters in a request's URL as a `kind`. Raises HTTPBadRequest."""
-    try:
-        return msgspec.convert(dict(request.query), kind, strict=False)
-    except msgspec.ValidationError as error:
-        raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None

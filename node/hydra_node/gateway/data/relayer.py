@@ -37,8 +37,8 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
-from hydra_node.gateway.data.budget import DAY_SECONDS, RelayRefusedError
-from hydra_node.gateway.data.examples import Example, examples_of, prompts_of
+from hydra_node.gateway.data.previews import Example, examples_of, prompts_of
+from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.ipfs.ipld import large_nodes, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -55,14 +55,13 @@ from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.terms import finality_seconds
-from hydra_node.roles.contributor.admission import (
-    revoke_authorization,
-)
+from hydra_node.roles.contributor.admission import revoke_authorization
 from hydra_node.roles.contributor.submit import Opening, new_opening, prepare_items
 from hydra_node.web.cache import DocumentCache
 
 log = logging.getLogger(__name__)
 
+DAY_SECONDS = 86_400
 TICK_SECONDS = 1.0  # between looks at the submissions that browsers have queued
 REVISITED_PER_TICK = 16
 RETRY_SECONDS = 5.0
@@ -118,14 +117,6 @@ class Relayed(Opening):
         )
 
 
-@dataclass
-class _Progress:
-    """What this process has done for a submission. After a restart, these steps are harmlessly repeated."""
-
-    error: str = ""
-    erased: bool = False
-
-
 class Relayer:
     """Commits, reveals, serves and claims for contributors. A subclass decides which submissions to take.
 
@@ -149,7 +140,9 @@ class Relayer:
         self._references = DocumentCache(host.ipfs)  # apart, because they are large
         self._prompts = DocumentCache(host.ipfs)  # apart, because visitors wait for them
         self._admission = threading.RLock()
-        self._progress = defaultdict[str, _Progress](_Progress)
+        # These two are lost in a restart, after which the steps are harmlessly repeated.
+        self._commit_errors: dict[str, str] = {}  # by ID
+        self._erased: set[str] = set()  # the IDs of the submissions whose data has been deleted
         self._active: set[str] = set()
         self._next_turn = 0  # the position among `submissions` of the next one to revisit
         self._unpaid = defaultdict[int, set[str]](set)  # the accounts, by campaign
@@ -190,9 +183,8 @@ class Relayer:
     async def counts(self, campaign: int, account: str, prompts: Prompts) -> bytes:
         """Return the validators' counts of a campaign's prompts for an account, or zeros if none of them answers."""
         validators = await asyncio.to_thread(committee_peers, self.client, campaign)
-        return await fetch_answer_counts(self._host, validators.values(), campaign, account, len(prompts)) or bytes(
-            len(prompts)
-        )
+        counts = await fetch_answer_counts(self._host, validators.values(), campaign, account, len(prompts))
+        return counts or bytes(len(prompts))
 
     def commit_end(self, campaign: int) -> int:
         """Return the chain time at which a campaign closes."""
@@ -210,7 +202,7 @@ class Relayer:
         status: dict[str, Any] = {
             "stage": stage,
             "revoked": bool(self._events(Revoked, submission)),
-            "error": self._progress[submission.id].error or pay_error,
+            "error": self._commit_errors.get(submission.id, pay_error),
             "pay_seconds": self.pay_seconds(submission.campaign),
         }
         result = self._result(submission.campaign)
@@ -257,7 +249,7 @@ class Relayer:
         committed = self._commit_event(submission)
         if committed is None:
             is_late = job.ended_at or self.now >= self.commit_end(submission.campaign)
-            return RelayStage.FAILED if is_late or self._progress[submission.id].error else RelayStage.QUEUED
+            return RelayStage.FAILED if is_late or submission.id in self._commit_errors else RelayStage.QUEUED
         if any(not event.deferred for event in self._events(Revoked, submission)):
             return RelayStage.REVOKED
         if not self._events(Revealed, submission):
@@ -310,7 +302,8 @@ class Relayer:
     def _forget(self, key: str) -> None:
         """Stop following the submission with this ID, whose record has been deleted."""
         self._active.remove(key)
-        self._progress.pop(key, None)
+        self._commit_errors.pop(key, None)
+        self._erased.discard(key)
 
     def revoke(self, campaign: int, account: str, commitment: bytes, signature: bytes) -> None:
         """Revoke a submission at the gateway's expense, and return once that is mined. It is safe to repeat.
@@ -429,7 +422,7 @@ class Relayer:
             elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not self._host.store.is_public(cid):
                 # Not before the reveal, when others could still commit to a copy.
                 due[each.id] = partial(self._host.store.mark_public, cid)
-            elif self._has_expired(each) or (stage is RelayStage.REVOKED and not self._progress[each.id].erased):
+            elif self._has_expired(each) or (stage is RelayStage.REVOKED and each.id not in self._erased):
                 unneeded.append(each)
             else:
                 self._active.remove(each.id)
@@ -486,7 +479,7 @@ class Relayer:
             log.warning("campaign %d: failed to commit for %s: %s", each.campaign, each.account, error)
             self._history.refresh()
             if not self._number(each):  # otherwise someone else has sent it first
-                self._progress[each.id].error = str(error)
+                self._commit_errors[each.id] = str(error)
 
     def _pay(self, campaign: int, account: str, tree: RewardTree | None) -> None:
         try:
@@ -508,8 +501,7 @@ class Relayer:
             sharing = [each for each in self.submissions.values() if each.cid in cids and each.id not in keys]
             cids -= {each.cid for each in sharing if self._stage(each) not in _LOST}
             self._host.store.discard(*map(Cid.parse, cids))
-            for key in keys:
-                self._progress[key].erased = True
+            self._erased |= keys
             expired = {each.id for each in unneeded if self._has_expired(each)}
             for key in expired:
                 self._store.delete(key)

@@ -17,13 +17,12 @@ from cachetools import TTLCache
 from hydra_node.chain.addresses import parse_address
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import uploads
-from hydra_node.gateway.data.budget import fits_share
-from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, parse_query, read_chunks
-from hydra_node.gateway.data.rationing import RationedRelayer, UnsignedUpload
+from hydra_node.gateway.data.budget import RationedRelayer, UnsignedUpload, fits_share
+from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
 from hydra_node.protocol.campaigns.invitations import keys_used_by
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, assignment_of
 from hydra_node.roles.contributor.admission import find_admission
-from hydra_node.web.server import client_key
+from hydra_node.web.server import client_key, parse_query
 
 MAX_BUFFERED_BYTES = 256 * 2**20
 """Limit on all uploads in progress, and separately on all that await a signature."""
@@ -139,20 +138,16 @@ class DataApi(CampaignApi):
         """Yield a body of up to `limit` bytes, which counts toward its subnet's share of memory meanwhile."""
         subnet, body = client_key(request), bytearray()
         try:
-            await self._receive(request, subnet, body, limit)
-            yield body
-        finally:
-            self._buffered -= Counter({subnet: len(body)})
-
-    async def _receive(self, request: web.Request, subnet: str, body: bytearray, limit: int) -> None:
-        try:
             async with asyncio.timeout(UPLOAD_SECONDS):
                 async for chunk in read_chunks(request, limit):
                     _require_room(self._buffered, subnet, len(chunk))
                     self._buffered[subnet] += len(chunk)
                     body += chunk
+            yield body
         except TimeoutError:
             raise web.HTTPRequestTimeout(text="The upload stalled. Try again.") from None
+        finally:
+            self._buffered -= Counter({subnet: len(body)})
 
     async def _sign(self, request: web.Request) -> web.StreamResponse:
         """Accept a signed upload. After the response, the contributor is no longer needed."""

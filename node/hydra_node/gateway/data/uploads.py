@@ -14,7 +14,7 @@ from hydra_node.datasets import items
 from hydra_node.datasets.cells import respell_group
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import personal_data
-from hydra_node.gateway.data.budget import RelayRefusedError
+from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import written_texts
@@ -26,6 +26,10 @@ MAX_TEXT_BYTES = 256 * 1024
 SEARCH_LIMITS = CallLimits(seconds=30, memory=2**30, clock=TimeBasis.CPU)
 MAX_SUGGESTIONS = 200
 HEADER = struct.Struct("<II")
+
+
+class RelayRefusedError(HydraError):
+    """The gateway does not pay for a submission."""
 
 
 class Asked(StrEnum):

@@ -24,10 +24,10 @@ from hydra_node.chain.database import open_database, transaction
 from hydra_node.chain.deployment import chain_name
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.wages import WageTerms, within
 from hydra_node.session.session import LEDGERS_FOLDER
 from hydra_node.system import filesystem
 
+BASIS_POINTS = 10_000
 # Amounts are text or JSON, because SQLite's integers are too small for wei.
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS accounts (signer TEXT PRIMARY KEY, account BLOB);
@@ -37,6 +37,22 @@ CREATE INDEX IF NOT EXISTS credits_by_signer ON credits (signer);
 CREATE TABLE IF NOT EXISTS unchecked (job INTEGER, step INTEGER, signer TEXT, inputs BLOB, digest TEXT);
 CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, signer TEXT, wei TEXT);
 """
+
+
+class WageTerms(msgspec.Struct, frozen=True):
+    """What a gateway offers its browsers in one job.
+
+    Attributes:
+        rate: The job's pay for a sample.
+        commission: The gateway's share of the pay for its browsers' samples, in basis points.
+    """
+
+    rate: int
+    commission: int
+
+    def wage(self, samples: int) -> int:
+        """Return a browser's pay for certified `samples`."""
+        return samples * self.rate * (BASIS_POINTS - self.commission) // BASIS_POINTS
 
 
 class Unchecked(NamedTuple):
@@ -121,6 +137,18 @@ class ClosedJob(NamedTuple):
 
     book: JobBook
     wages: int
+
+
+def within(claims: Mapping[str, int], available: int) -> dict[str, int]:
+    """Return the claims, cut in proportion if they exceed what is `available`.
+
+    A hostile sponsor can have a step computed many times and pay for it once. Without the cut, the wages for that step
+    could empty the gateway's wallet.
+    """
+    total = sum(claims.values())
+    if total <= available:
+        return dict(claims)
+    return {signer: claim * available // total for signer, claim in claims.items()}
 
 
 def ledger_path(client: ChainClient, node_folder: Path) -> Path:

@@ -11,7 +11,7 @@ import asyncio
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 from aiohttp import hdrs, web
@@ -20,7 +20,7 @@ from cachetools import TTLCache
 
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.gateway.people.book import Person, PersonBook, PersonState
-from hydra_node.web.server import IDLE_SECONDS
+from hydra_node.web.server import read_json
 
 GUARDED = ("/data/", "/listening", "/compute/", "/people/")
 """How the routes begin that need a person's link. The others serve only Hydra's code, or check a secret themselves."""
@@ -32,7 +32,6 @@ TICKET_SECONDS = 30.0
 _FOR_REMOVED = ("/people/me", "/data/accounts/{account}", "/data/withdrawals")
 _SOCKET = "/compute/socket/{job}"
 _PERSON = web.RequestKey("person", Person)
-T = TypeVar("T")
 
 
 class ClassCode(NamedTuple):
@@ -85,14 +84,6 @@ def check_again(book: PersonBook, person: Person) -> Person:
     if current is None:
         raise web.HTTPUnauthorized(text=INVALID_LINK)
     return current
-
-
-async def read_json(request: web.Request, kind: type[T]) -> T:
-    """Return a request's small JSON body as a `kind`. Raises HTTPBadRequest, also if the body is slow to arrive."""
-    try:
-        return msgspec.json.decode(await asyncio.wait_for(request.read(), IDLE_SECONDS), type=kind)
-    except (msgspec.DecodeError, UnicodeError, RecursionError, TimeoutError, ConnectionError) as error:
-        raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
 
 
 class AccessApi:

@@ -20,7 +20,7 @@ from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.campaigns import MAX_WORKERS, PROMPT_SIDE
 from hydra_node.gateway.data.previews import preview_row
-from hydra_node.gateway.people.access import check_again, person_of, read_json
+from hydra_node.gateway.people.access import check_again, person_of
 from hydra_node.gateway.people.book import Person, PersonBook, PersonState
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
@@ -28,6 +28,7 @@ from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, download_poli
 from hydra_node.roles.sponsor.campaigns.review import intake, votes
 from hydra_node.roles.sponsor.campaigns.review.exchange import serve_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewStore
+from hydra_node.web.server import read_json
 
 MAX_SHOWN_DROPS = 50
 

@@ -17,8 +17,8 @@ from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets import items
-from hydra_node.gateway.data.budget import RelayRefusedError
 from hydra_node.gateway.data.relayer import Relayed, Relayer
+from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.gateway.people.access import HostedPeople
 from hydra_node.gateway.people.book import Person
 from hydra_node.p2p.host import Host

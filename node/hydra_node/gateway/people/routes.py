@@ -14,11 +14,12 @@ import msgspec
 from aiohttp import web
 
 from hydra_node.gateway.data import uploads
-from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, parse_query, read_chunks
+from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
 from hydra_node.gateway.people.access import REMOVED, check_again, person_of
 from hydra_node.gateway.people.book import PersonBook, PersonState
 from hydra_node.gateway.people.relayer import PeopleRelayer
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment
+from hydra_node.web.server import parse_query
 
 
 class _UploadQuery(msgspec.Struct):

@@ -37,6 +37,13 @@ export function showText(id, text) {
   if (at(id).textContent !== clip(text)) at(id).textContent = clip(text);
 }
 
+/** Fill a progress bar, or hide it if there is no goal. */
+export function showProgress(id, value, goal) {
+  at(id).hidden = !goal;
+  at(id).setAttribute("max", String(goal));
+  at(id).setAttribute("value", String(value));
+}
+
 /** Fill a description list with the names and values of `facts`, leaving out those without a value. */
 export function showFacts(id, facts) {
   const known = Object.entries(facts).filter(([, value]) => value);

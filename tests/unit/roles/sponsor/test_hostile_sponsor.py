@@ -7,7 +7,7 @@ from markdown_it import MarkdownIt
 
 from hydra_node.cli.console.output import Output
 from hydra_node.errors import RefusedInputError
-from hydra_node.gateway.data import examples
+from hydra_node.gateway.data import previews
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.roles.sponsor.jobs import model_card, trained_model
@@ -41,4 +41,4 @@ def test_a_malformed_reference_is_no_failure_that_a_gateway_would_retry():
             return JUNK
 
     with pytest.raises(RefusedInputError):
-        examples.read_examples(Source(), str(CID), array_view((32, 32), classes=2))
+        previews.read_examples(Source(), str(CID), array_view((32, 32), classes=2))

@@ -1,10 +1,10 @@
 // One WebSocket to the gateway: it greets, passes assignments to the engine, and signs and sends the results.
 
+import { sha256Hex } from "../exact/files.js";
 import { currentPerson } from "../person.js";
 import { post } from "../request.js";
 import * as traffic from "../traffic.js";
-import { bytesToHex } from "../vendor/blake3.js";
-import { hexToBytes, sha256 } from "../vendor/viem.js";
+import { hexToBytes } from "../vendor/viem.js";
 import { t, translateMessage } from "../words.js";
 import { readAssignment, resultBody, setSignature } from "./messages.js";
 import { retryable, Watchdog } from "./recovery.js";
@@ -108,7 +108,7 @@ export class Connection {
     traffic.count(assignment.byteLength);
     this.#outstanding += 1;
     const result = await this.#engine.compute(assignment);
-    const message = `${this.#session}:${number}:${await digest(resultBody(result))}`;
+    const message = `${this.#session}:${number}:${await sha256Hex(resultBody(result))}`;
     setSignature(result, hexToBytes(await this.#terms.signer.signMessage({ message })));
     await previousAnswer; // digests can finish out of order
     this.#outstanding -= 1;
@@ -124,10 +124,4 @@ function fetchTicket() {
   return post("/people/tickets", {}).catch((error) => {
     throw error.status === FORBIDDEN ? error : retryable(error.message);
   });
-}
-
-/** Return a SHA-256 in hexadecimal. The browser's own is faster, but absent over plain HTTP. */
-async function digest(bytes) {
-  if (!crypto.subtle) return sha256(bytes);
-  return `0x${bytesToHex(new Uint8Array(await crypto.subtle.digest("SHA-256", bytes)))}`;
 }

@@ -1,10 +1,9 @@
-// The job on offer, and whether this device can take it.
+// The job on offer, whether this device can take it, and what the device has earned.
 
-import { tokens } from "../amounts.js";
-import { showFacts } from "../dom.js";
+import { showFacts, showText } from "../dom.js";
+import { sampleCount, size, tokens } from "../format.js";
 import { currentPerson } from "../person.js";
 import { t } from "../words.js";
-import { sampleCount, size } from "./format.js";
 
 const MEMORY_SHARE = 0.4; // of the device's memory that a tab can expect
 const ASSUMED_MEMORY = 2 ** 31; // for a tab, where the browser does not tell
@@ -46,4 +45,32 @@ function describe({ title, model, summary, wei_per_thousand: wei, currency, comm
     [t("Traffic")]: t("{download} once, then up to {exchanged} plus the data for every {samples}", traffic),
     [t("Pay")]: !currentPerson() && t("{amount} for {samples}, after a commission of {percent}%", pay),
   };
+}
+
+/** Show an answer of /compute/accounts: what this device has earned, and where that money is. */
+export function showAccount(account) {
+  // On a host's page, the samples are the record of what a person has given, and there is no money to follow.
+  const credit = t("You are credited with {samples}.", { samples: sampleCount(account.samples) });
+  showText("compute-credited", currentPerson() && account.samples > 0 ? credit : "");
+
+  const pending = BigInt(account.pending_wei);
+  const certified = BigInt(account.certified_wei);
+  const saved = BigInt(account.saved_wei);
+  const sending = BigInt(account.sending_wei);
+  const paid = BigInt(account.paid_wei);
+  const unpaid = pending + certified + saved + sending;
+  const amount = (wei) => wei > 0n && tokens(wei, account.currency);
+  showFacts("compute-money", {
+    [t("Accepted work")]: account.samples > 0 && sampleCount(account.samples),
+    [t("Earned")]: amount(unpaid + paid),
+    [t("Awaiting validators")]: amount(pending),
+    [t("Due when the job ends")]: amount(certified),
+    [t("Saved up")]: amount(saved),
+    [t("Being sent")]: amount(sending),
+    [t("Paid")]: amount(paid),
+  });
+
+  const least = BigInt(account.min_payout_wei);
+  const minimum = t("The gateway sends no less than {amount}.", { amount: amount(least) });
+  showText("compute-minimum", unpaid > 0n && unpaid < least ? minimum : "");
 }

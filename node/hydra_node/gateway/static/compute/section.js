@@ -1,19 +1,16 @@
 // The compute section. Whenever anything changes, `#update` decides anew whether this device should work.
 
-import { moment } from "../display.js";
 import { at, field, showText } from "../dom.js";
+import { moment, sampleCount, size } from "../format.js";
 import { currentPerson } from "../person.js";
 import { getJson } from "../request.js";
 import * as traffic from "../traffic.js";
 import { pageAccount } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
-import { fetchAccount, showAccount } from "./account.js";
-import { sampleCount, size } from "./format.js";
 import { hasInvitation, redeemInvitation, rememberInvitation } from "./invitation.js";
 import { Job, Stage } from "./job.js";
-import { mountNightScreen } from "./night.js";
-import { obstacle, showOffer } from "./offer.js";
-import { ScreenLock } from "./screen_lock.js";
+import { obstacle, showAccount, showOffer } from "./offer.js";
+import { mountNightScreen, ScreenLock } from "./screen.js";
 
 // These belong to the tab: a reload goes on computing, but a later visit waits for a tap.
 const STARTED = "hydra-computing";
@@ -82,7 +79,7 @@ export class ComputeSection {
       this.#offer = await getJson(isStarted() ? `/compute/offer?${report}` : "/compute/offer");
       showOffer(this.#offer);
       const wasWaiting = this.#account?.invited === false;
-      this.#account = await fetchAccount(this.#address);
+      this.#account = await getJson(`/compute/accounts/${this.#address}`); // a host answers with the person's account
       // The rest of the page asks for a person's state only about once a minute.
       if (wasWaiting && this.#account.invited) dispatchEvent(new Event("hydra-confirmed"));
       showAccount(this.#account);
@@ -181,10 +178,8 @@ export class ComputeSection {
     showText("compute-status", this.#status());
     showText("compute-usage", t("{size} used.", { size: size(traffic.usage().bytes) }));
     const samples = computedSamples();
-    showText(
-      "compute-totals",
-      samples > 0 ? t("{samples} computed in this tab.", { samples: sampleCount(samples) }) : "",
-    );
+    const totals = t("{samples} computed in this tab.", { samples: sampleCount(samples) });
+    showText("compute-totals", samples > 0 ? totals : "");
   }
 }
 

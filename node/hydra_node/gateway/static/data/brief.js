@@ -1,8 +1,7 @@
 // What a visitor reads before it gives anything: what the campaign wants, what it pays, and what becomes of the data.
 
-import { tokens } from "../amounts.js";
-import { showProgress, wait } from "../display.js";
-import { at, field, h, showFacts, showText } from "../dom.js";
+import { at, field, h, showFacts, showProgress, showText } from "../dom.js";
+import { tokens, wait } from "../format.js";
 import { getJson } from "../request.js";
 import { language, t } from "../words.js";
 import { canCollect } from "./fields.js";

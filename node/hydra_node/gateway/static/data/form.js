@@ -1,7 +1,6 @@
 // The form in which a visitor collects items for a campaign.
 
-import { showProgress } from "../display.js";
-import { at, field, h, reporting } from "../dom.js";
+import { at, field, h, reporting, showProgress } from "../dom.js";
 import { currentAccount, currentPerson } from "../person.js";
 import { isHosted } from "../site.js";
 import { get, set } from "../vendor/idb-keyval.js";

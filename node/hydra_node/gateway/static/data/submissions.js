@@ -1,16 +1,16 @@
 // The list of the visitor's submissions, with their progress, verdicts and pay.
 
-import { tokens } from "../amounts.js";
-import { moment, wait } from "../display.js";
-import { at, h, reporting } from "../dom.js";
-import { getJson } from "../request.js";
+import { askVisitor, at, h, reporting } from "../dom.js";
+import { moment, tokens, wait } from "../format.js";
+import { currentAccount } from "../person.js";
+import { getJson, post } from "../request.js";
 import { isHosted } from "../site.js";
+import { pageAccount, signRevocation } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
 import { listEntry } from "./items.js";
 import { rememberAnswered } from "./prompts.js";
 import * as records from "./records.js";
 import * as unsent from "./unsent.js";
-import { committed, recoverSubmissions, withdraw } from "./withdrawal.js";
 
 /** @import { Form } from "./form.js" */
 
@@ -44,6 +44,12 @@ const REASONS = {
   "poor-submission": t("too many other items were rejected"),
   "too-few-items": t("too few items were accepted"),
 };
+
+/** The accounts whose submissions the page has asked the gateway to list. */
+const recovered = new Set();
+
+/** The commitments that the gateway has listed as being on the chain. */
+const committed = new Set();
 
 /** Take the items of a submission that has reached the gateway out of the unsent ones. */
 export async function markReceived(record) {
@@ -185,4 +191,34 @@ function verdict({ scores, reasons, fault }, index) {
   if (scores[index]) return h("div", { class: "verdict good" }, t("Accepted"));
   const reason = fault ? t("the validators could not read it") : (REASONS[reasons[index]] ?? t("no reason given"));
   return h("div", { class: "verdict bad" }, t("Rejected: {reason}", { reason }));
+}
+
+/** List what the visitor's account has submitted elsewhere, as on another phone. It asks once, unless `isDue`. */
+async function recoverSubmissions(isDue) {
+  const account = currentAccount || pageAccount().address;
+  if (recovered.has(account) && !isDue) return;
+  const listed = await getJson(`/data/accounts/${account}`);
+  for (const { campaign, commitment, withdrawn, item_count: count, time } of listed) {
+    const record = { campaign, commitment, account, count, time, items: [], status: { stage: "archived" } };
+    if (!committed.has(commitment)) await records.add(record);
+    if (withdrawn) await records.change(record, { isWithdrawn: true });
+    committed.add(commitment);
+  }
+  recovered.add(account);
+}
+
+/** Withdraw a submission, if the visitor confirms that. This works even after the gateway has deleted its record. */
+async function withdraw(chain, record) {
+  const { campaign, account, commitment } = record;
+  const proof = isHosted ? {} : { account, signature: await signRevocation(chain, record) };
+  const effects = [
+    t("It is left out of all later training. Models and copies that already exist cannot be recalled."),
+    isHosted
+      ? t("You cannot undo this.")
+      : t("If the campaign is still open, you are not paid for it. You cannot undo this."),
+  ].map((text) => h("p", {}, text));
+  if (!(await askVisitor(t("Withdraw this submission?"), effects, { yes: t("Yes, withdraw it") }))) return;
+  await post("/data/withdrawals", { campaign, commitment, ...proof });
+  await records.change(record, { isWithdrawn: true });
+  await records.releaseItems(record);
 }

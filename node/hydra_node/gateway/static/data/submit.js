@@ -1,12 +1,11 @@
 // Sending the draft. Its items leave it only once the gateway has them, so no failure loses any.
 
-import { at, field, showText } from "../dom.js";
+import { askVisitor, at, field, h, showText } from "../dom.js";
 import { post } from "../request.js";
 import { pageAccount, signCommit, signRedemption } from "../wallet.js";
-import { t } from "../words.js";
+import { t, translateMessage } from "../words.js";
 import { linkKey, requireAsShown } from "./admission.js";
 import { columnsAsked, encode, previewItem } from "./items.js";
-import { askAboutPersonalData, Choice } from "./personal.js";
 import * as records from "./records.js";
 import { markReceived, showSubmissions } from "./submissions.js";
 import * as unsent from "./unsent.js";
@@ -86,9 +85,25 @@ export async function upload(items, query, person) {
   const answer = await post("/data/submissions", query, body, person);
   if (!answer.personal_data) return answer;
   const choice = await askAboutPersonalData(answer.personal_data);
-  if (choice === Choice.KEEP) return post("/data/submissions", { ...query, keep_personal_data: true }, body, person);
+  if (choice === "keep") return post("/data/submissions", { ...query, keep_personal_data: true }, body, person);
   const heldBack = (message) => Object.assign(new Error(message), { isHeldBack: true });
-  if (choice === Choice.BACK) throw heldBack(t("Nothing was submitted."));
+  if (!choice) throw heldBack(t("Nothing was submitted."));
   await unsent.remove(answer.personal_data.map(({ index }) => items[index]));
   throw heldBack(t("Those items are removed. Nothing was submitted yet: check the rest, and submit again."));
+}
+
+/**
+ * Show the personal data that the gateway has found. Return the visitor's choice: "skip", "keep", or "" to go back.
+ *
+ * @param {{index: number, kind: string, masked: string}[]} flagged
+ */
+function askAboutPersonalData(flagged) {
+  const entries = flagged.map(({ index, kind, masked }) =>
+    h("li", {}, t("Item {number}: {kind} {masked}", { number: index + 1, kind: translateMessage(kind), masked })),
+  );
+  const warning = h("p", {}, t("Nothing is submitted yet. Once it is, copies of it cannot be recalled."));
+  return askVisitor(t("This looks like personal data"), [warning, h("ul", {}, entries)], {
+    skip: t("Leave these items out"),
+    keep: t("Submit them anyway"),
+  });
 }

@@ -92,10 +92,14 @@ export async function gunzip(bytes) {
 }
 
 async function isIntact({ name, size }, bytes) {
-  if (bytes?.byteLength !== size) return false;
+  return bytes?.byteLength === size && (await sha256Hex(bytes)) === `0x${name}`;
+}
+
+/** Return the SHA-256 of some bytes in hexadecimal, with the prefix 0x. */
+export async function sha256Hex(bytes) {
   // The browser's own hash is faster, but a page on plain HTTP does not get it.
-  if (!crypto.subtle) return sha256(bytes) === `0x${name}`;
-  return bytesToHex(new Uint8Array(await crypto.subtle.digest("SHA-256", bytes))) === name;
+  if (!crypto.subtle) return sha256(bytes);
+  return `0x${bytesToHex(new Uint8Array(await crypto.subtle.digest("SHA-256", bytes)))}`;
 }
 
 // Private windows and full disks refuse storage, which only costs a download next time.

@@ -1,8 +1,9 @@
-// Keeps the screen on, because a phone freezes its pages when the screen locks.
+// Keeps the screen on, because a phone freezes its pages when the screen locks, and blacks it out for the night.
 
-import { showText } from "../dom.js";
+import { at, showText } from "../dom.js";
 import { t } from "../words.js";
 
+const DARK = "hydra-night"; // stored, so that a reload does not light up the room
 const NOTE = "compute-awake";
 const REMEDY = t("Turn off the automatic screen lock in the device's settings, or computing will pause.");
 
@@ -42,4 +43,21 @@ export class ScreenLock {
       this.#requesting = false;
     }
   }
+}
+
+/** Set up the night screen, which is black all over until it is tapped. A page cannot dim the display itself. */
+export function mountNightScreen() {
+  const screen = /** @type {HTMLDialogElement} */ (at("night"));
+  at("compute-night").addEventListener("click", async () => {
+    sessionStorage.setItem(DARK, "yes");
+    // First, because whatever is raised last lies on top. iPhones have no full screen for pages.
+    await document.documentElement.requestFullscreen?.().catch((error) => console.warn("No full screen:", error));
+    screen.showModal();
+  });
+  screen.addEventListener("click", () => screen.close());
+  screen.addEventListener("close", () => {
+    sessionStorage.removeItem(DARK);
+    if (document.fullscreenElement) document.exitFullscreen();
+  });
+  if (sessionStorage.getItem(DARK)) screen.showModal();
 }
