@@ -42,9 +42,9 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.chain.rpc import channel, greeting, transport
+from hydra_node.chain.rpc import greeting, host_connection, transport
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.devnet import jsonrpc
 from hydra_node.devnet.embedded.api import EthApi
 from hydra_node.devnet.embedded.evm import EvmChain
@@ -263,7 +263,7 @@ async def member_requests(bodies: Sequence[bytes], meter: Meter, _folder: Path) 
     chain = EvmChain.open(ChainDatabase.open(None), HOSTED_CHAIN, 1, {})
     api = MemberApi(EthApi(BlockProducer(chain, 1), MAX_GAS), DEPLOYMENT, MemberBook, MemberBudget())
     async with hosting(api.methods()) as node:
-        member = channel.HostEndpoint(access_to(node))
+        member = host_connection.HostEndpoint(access_to(node))
         for body in bodies:
             async with meter.measure(10 * len(body)):
                 for _ in range(10):
@@ -326,7 +326,7 @@ def crowded_json(size: int, values: int) -> list[bytes]:
 
 
 async def malformed_results(meter: Meter, _folder: Path) -> None:
-    results = crowded_json(channel.MAX_RESPONSE_BYTES, channel.HostEndpoint.max_json_values)
+    results = crowded_json(host_connection.MAX_RESPONSE_BYTES, host_connection.HostEndpoint.max_json_values)
     await host_answers("eth_chainId", results, lambda rpc: rpc.request("eth_chainId"), meter)
 
 

@@ -22,7 +22,7 @@ from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingT
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.chain.rpc import greeting, hosted
+from hydra_node.chain.rpc import greeting, hosted_url
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.rpc.greeting import NotAMemberError
@@ -79,7 +79,7 @@ def signed(wallet: Wallet, rpc: Rpc, **fields: Any) -> str:
 
 @pytest.mark.smoke
 def test_an_outsider_gets_nothing(host: Hosted, tmp_path_factory: pytest.TempPathFactory) -> None:
-    access = hosted.access_in(host.owner.config.rpc)
+    access = hosted_url.access_in(host.owner.config.rpc)
     assert access is not None
     with pytest.raises(NotAMemberError, match="does not know this member"):
         Rpc(replace(access, secret=bytes(32)).url).request("eth_blockNumber")

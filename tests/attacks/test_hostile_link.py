@@ -23,11 +23,11 @@ from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.deploy import Funds, deploy, fund
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError, chain_name
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.chain.rpc import greeting, hosted
+from hydra_node.chain.rpc import greeting, hosted_url
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.rpc.greeting import NotAMemberError
-from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.chain.tx.transactions import FeeCapError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.signatures import recover_signer
@@ -106,7 +106,7 @@ class Host:
 
 
 def link_to(url: str) -> str:
-    access = hosted.access_in(url)
+    access = hosted_url.access_in(url)
     return InvitationLink(access.host_key, bytes(greeting.INVITATION_SIZE), access.addresses, ANY_PAGE).encode()
 
 

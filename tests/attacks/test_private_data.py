@@ -232,7 +232,7 @@ def test_naming_a_submission_in_a_campaign_of_ones_own_gets_nothing(group: Group
 
     def open_with(policy: CampaignPolicy) -> int:
         cid = with_peers(eve.session, lambda ipfs: ipfs.add(policy.canonical_bytes()))
-        offer = replace(lifecycle.opening(chain.history, 1).terms, spec_hash=policy.digest(), spec_cid=str(cid))
+        offer = replace(lifecycle.opening_event(chain.history, 1).terms, spec_hash=policy.digest(), spec_cid=str(cid))
         return actions.open_job(chain, offer, terms)
 
     as_reference = open_with(group.policy.replace(reference=stolen.cid, prompts=None))
@@ -282,7 +282,7 @@ def test_only_seated_trainers_get_a_jobs_samples(group: Group, tmp_path: Path) -
     with_peers(eve.session, lambda ipfs: ipfs.pin(Cid.parse(spec.program)))
     registration.stake_up_to(chain, terms.stake)
     registration.join(chain, peer_key.wallet_identity(chain), job.number)
-    copy = actions.open_job(chain, lifecycle.opening(chain.history, job.number).terms, terms)
+    copy = actions.open_job(chain, lifecycle.opening_event(chain.history, job.number).terms, terms)
     validator = registration.committee_peers(chain, job.number).values()
     journal = (protocol_of(swarm_id(chain, job.number, 0)), b"\x80")
     assert answers_to(sam, validator, *journal) == {"served"}

@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from hydra_node import Client, HydraError
-from hydra_node.chain.rpc.hosted import split_address
+from hydra_node.chain.rpc.hosted_url import split_address
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import Host

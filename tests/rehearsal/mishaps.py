@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequ
 from enum import StrEnum
 
 from harness.homes import Home
-from hydra_node.chain.rpc.outages import WAIT_FOR_THE_HOST
+from hydra_node.chain.rpc.retry import WAIT_FOR_THE_HOST
 from tests.rehearsal.machines import Friends, Machine, has_failed_with
 
 CALM_SECONDS = (0, 50)

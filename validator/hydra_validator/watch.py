@@ -101,8 +101,8 @@ class Watch:
         if not depth:
             return self.now
         head, final_time = self._final_at_head
-        if head != self._history.head:
-            head = self._history.head
+        if head != self._history.latest_block_number:
+            head = self._history.latest_block_number
             final = max(self.client.deployment.block, head - depth)
             final_time = self.client.rpc.w3.eth.get_block(final)["timestamp"]
             self._final_at_head = (head, final_time)

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Meta, ValidationError, structs
 
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 from hydra_node.system import release as releases
@@ -29,7 +29,7 @@ def chain_name(rpc: Rpc) -> str:
     if rpc.chain_id not in LOCAL_CHAINS and rpc.host_key is None:
         return str(rpc.chain_id)  # its nodes may have pruned the genesis block
     # A host can copy another chain's ID and genesis block, and would then write into that chain's event store.
-    owner = str(rpc.chain_id) if rpc.host_key is None else hosted.label_of(rpc.host_key)
+    owner = str(rpc.chain_id) if rpc.host_key is None else hosted_url.label_of(rpc.host_key)
     return f"{owner}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
 
 

@@ -24,7 +24,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
@@ -325,5 +325,5 @@ def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
     """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
     loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
     stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
-    is_devnet = client.deployment.chain_id in LOCAL_CHAINS and hosted.key_in(rpc) is None
+    is_devnet = client.deployment.chain_id in LOCAL_CHAINS and hosted_url.key_in(rpc) is None
     return duties.idle or (stopped and loopback and is_devnet)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from hydra_node.chain.enums import Role
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause, saved_password
@@ -103,9 +103,9 @@ def start_serving(session: Session) -> int:
 @contextlib.contextmanager
 def following_host(session: Session) -> Iterator[None]:
     """Restart the wallet's daemon if the block saves new addresses of its host, since it would wait at the old ones."""
-    before = hosted.access_in(session.config.rpc)
+    before = hosted_url.access_in(session.config.rpc)
     yield
-    after = hosted.access_in(session.config.rpc)
+    after = hosted_url.access_in(session.config.rpc)
     if not before or not after or before.secret != after.secret or set(before.addresses) == set(after.addresses):
         return
     home = session.config.home

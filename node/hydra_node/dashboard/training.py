@@ -10,7 +10,7 @@ import msgspec
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
-from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model, job_title, parse_published
 from hydra_node.dashboard.view import ChainView
 from hydra_node.datasets.exporting.provenance import pseudonym
@@ -135,7 +135,7 @@ def _spent(view: ChainView, number: int, spec: TrainingSpec | None, head: Certif
 
 
 def _spec(view: ChainView, number: int) -> TrainingSpec | None:
-    terms = opening(view.history, number).terms
+    terms = opening_event(view.history, number).terms
     return view.load(_read_spec, terms.spec_cid, terms.spec_hash).value
 
 

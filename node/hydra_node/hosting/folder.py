@@ -21,8 +21,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from hydra_node.chain.rpc import hosted
-from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.chain.rpc import hosted_url
+from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.address import is_name, is_unicast_ip
 from hydra_node.p2p.host import parse_listen
@@ -75,7 +75,7 @@ class HostOptions(Options):
     def proxy_address(self) -> str:
         """The proxy as one of the addresses in a link, or "" if there is none."""
         match = _PUBLIC_URL.fullmatch(self.proxy_url)
-        return f"{hosted.PROXY_PREFIX}{match[1]}:{match[2] or 443}" if match else ""
+        return f"{hosted_url.PROXY_PREFIX}{match[1]}:{match[2] or 443}" if match else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +139,7 @@ class HostFolder:
 
     def access(self, purpose: str) -> HostAccess:
         """Return how the operator, or a service, reaches the network from this machine."""
-        address = hosted.join_address(LOOPBACK, self.options().port)
+        address = hosted_url.join_address(LOOPBACK, self.options().port)
         return HostAccess(self.identity().public_key, self.secret(f"member/{purpose}"), (address,))
 
     def options(self) -> HostOptions:

@@ -15,7 +15,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.keystore import check_name
@@ -571,7 +571,7 @@ class HostedNetwork:
 
     def _update_own_addresses(self, state: HostState) -> None:
         session = self._session
-        access = hosted.access_in(session.config.rpc)
+        access = hosted_url.access_in(session.config.rpc)
         assert access is not None
         url = replace(access, addresses=self._own_addresses(state)).url
         settings.update({"rpc": url}, session.config.home)
@@ -580,7 +580,7 @@ class HostedNetwork:
     def _own_addresses(self, state: HostState) -> tuple[str, ...]:
         """Return the addresses for the owner's wallet. Without a remote one, its peers would stay on loopback."""
         assert state.reach is not None
-        loopback = hosted.join_address(LOOPBACK, self._folder.options().port)
+        loopback = hosted_url.join_address(LOOPBACK, self._folder.options().port)
         return tuple(dict.fromkeys([loopback, state.reach.addresses[-1]]))
 
     def _command(self) -> list[str]:

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hydra_node.chain.rpc import channel
-from hydra_node.chain.rpc.hosted import join_address, split_address
+from hydra_node.chain.rpc import host_connection
+from hydra_node.chain.rpc.hosted_url import join_address, split_address
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
 from hydra_node.p2p.address import ANY_IPV4, Endpoint, default_route_host, is_loopback, is_name, is_public, resolve_host
 from hydra_node.p2p.errors import PeerError
@@ -87,10 +87,11 @@ def check_proxy(folder: HostFolder) -> str:
     options = folder.options()
     try:
         if options.proxy_address:
-            channel.connect(options.proxy_address, folder.identity().public_key, PROXY_SECONDS).close()
+            host_connection.connect(options.proxy_address, folder.identity().public_key, PROXY_SECONDS).close()
     except (OSError, ValueError) as error:
+        reason = host_connection.describe_failure(error)
         return (
-            f"this host got no answer from itself at {options.proxy_url} ({channel.describe(error)}). Check that the "
+            f"this host got no answer from itself at {options.proxy_url} ({reason}). Check that the "
             f"proxy or tunnel runs at this URL, and forwards to http://{LOOPBACK}:{options.page_port} with WebSockets"
         )
     return ""

@@ -15,7 +15,7 @@ import psutil
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.greeting import HostResources
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.member_keys import MemberKeys
@@ -115,7 +115,7 @@ class OrganizerPage(SupervisedProcess):
 
     def _has_owner_joined(self) -> bool:
         """Return whether the owner's settings name this host, at the port that it has now."""
-        access = hosted.access_in(settings.saved(self.folder.path.parent).get("rpc", ""))
+        access = hosted_url.access_in(settings.saved(self.folder.path.parent).get("rpc", ""))
         host = self.folder.access(OPERATOR)
         return access is not None and access.host_key == host.host_key and host.addresses[0] in access.addresses
 
@@ -159,7 +159,7 @@ class ServiceProcess(SupervisedProcess):
         # The key follows from the host's, so it is written anew, and no damage to it can last.
         keystore = filesystem.private_directory(self.home) / "keystore"
         filesystem.remove(keystore)
-        keys = MemberKeys(keystore / hosted.label_of(self.folder.identity().public_key))
+        keys = MemberKeys(keystore / hosted_url.label_of(self.folder.identity().public_key))
         keys.create(self.service, self._private_key)
         environment = environment_for(self.home) | {
             "HYDRA_RPC": self.folder.access(self.service).url,

@@ -37,7 +37,7 @@ from hydra_node.chain.bindings.events import (
     RoundSettled,
 )
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state, opening
+from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import MAX_SPEC_BYTES, parse_published
@@ -83,7 +83,7 @@ def has_private_reference(client: ChainClient, policy: CampaignPolicy) -> bool:
 
 def row_readers(client: ChainClient, job_id: int) -> set[str]:
     """Return the accounts, besides the host's, that may get the rows of a job or a campaign on a hosted network."""
-    return {opening(client.history, job_id).sponsor, *enrollment_of(client, job_id).seated_in}
+    return {opening_event(client.history, job_id).sponsor, *enrollment_of(client, job_id).seated_in}
 
 
 def may_read_rows(host: Host, client: ChainClient, job_id: int, peer: PeerId) -> bool:
@@ -102,7 +102,7 @@ async def require_reader(host: Host, client: ChainClient, job_id: int) -> None:
     await host.node.admission.wait_until_known()
     await asyncio.to_thread(client.history.refresh)
     if not may_read_rows(host, client, job_id, host.peer_id):
-        opened = opening(client.history, job_id)
+        opened = opening_event(client.history, job_id)
         name = f"{'campaign' if opened.kind == Kind.CAMPAIGN else 'job'} {job_id}"
         raise NotEntitledError(
             f"the data of {name} reaches only the host, its sponsor and those who train on it",
@@ -209,7 +209,7 @@ class BlockAccess:
 
     def _grants_of(self, event: JobEvent) -> Iterator[_Grant]:
         """Yield what an event gives to members. Raises HydraError if that cannot be told in full yet."""
-        job = opening(self._history, event.job_id)
+        job = opening_event(self._history, event.job_id)
         match event:
             case JobOpened():
                 if not job_state(self._history, job.job_id).started_at and not self._is_own(job.sponsor):

@@ -15,7 +15,7 @@ import numpy as np
 
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.deployment import chain_name
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.system import filesystem
@@ -45,7 +45,7 @@ class KeptCheckpoints:
         if client.rpc.host_key is not None:  # a host that restores a backup gives the later numbers to other jobs
             if not client.history.latest(JobOpened, job_id=job_id):
                 client.history.refresh()
-            name += f"-{opening(client.history, job_id).block_hash[:4].hex()}"
+            name += f"-{opening_event(client.history, job_id).block_hash[:4].hex()}"
         return cls(home / "checkpoints" / network / name)
 
     def steps(self) -> list[int]:

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.contracts.client import ChainClient, connect
-from hydra_node.chain.contracts.resending import warn_of_restore
+from hydra_node.chain.contracts.lost_transactions import warn_of_restore
 from hydra_node.chain.contracts.verification import verify_contracts
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet, WalletEntry, WalletNotFoundError, WalletStore
@@ -132,7 +132,7 @@ class Session:
 
     def member_keys(self, host_key: bytes) -> MemberKeys:
         """Return this machine's keys for the hosted network whose host has this public key."""
-        return MemberKeys(self.keystore / hosted.label_of(host_key))
+        return MemberKeys(self.keystore / hosted_url.label_of(host_key))
 
     @property
     def key_file(self) -> Path | None:
@@ -203,7 +203,7 @@ class Session:
     @property
     def host_key(self) -> bytes | None:
         """The public key of the network's host, or None if the user has chosen the endpoint."""
-        return hosted.key_in(self.config.rpc)
+        return hosted_url.key_in(self.config.rpc)
 
     @property
     def networks_folder(self) -> Path:
@@ -214,7 +214,7 @@ class Session:
     def joined_network(self) -> str | None:
         """A name for files that no other link can claim, or None if the network is not from a link."""
         if self.host_key is not None:
-            return hosted.label_of(self.host_key)
+            return hosted_url.label_of(self.host_key)
         file = self.config.deployment
         if file is not None and file.parent.resolve() == self.networks_folder.resolve():
             return f"network-{file.stem}"
@@ -263,13 +263,13 @@ class Session:
 
     def bootstrap(self) -> list[str]:
         """Return a hosted network's host, or the configured bootstrap peers, or else the devnet's."""
-        if access := hosted.access_in(self.config.rpc):
+        if access := hosted_url.access_in(self.config.rpc):
             from hydra_node.p2p.address import PeerAddress
             from hydra_node.p2p.identity import peer_id_of
 
             host = peer_id_of(access.host_key)
-            direct = [each for each in access.addresses if not hosted.is_proxy(each)]
-            return [str(PeerAddress(*hosted.split_address(each), host)) for each in direct]
+            direct = [each for each in access.addresses if not hosted_url.is_proxy(each)]
+            return [str(PeerAddress(*hosted_url.split_address(each), host)) for each in direct]
         devnet = network_file.read(self.devnet_folder)
         return list(self.config.bootstrap or (devnet.bootstrap if devnet else ()))
 
@@ -288,7 +288,7 @@ class Session:
         from hydra_node.p2p.admission import Membership
         from hydra_node.p2p.identity import Identity, peer_id_of
 
-        access = hosted.access_in(self.config.rpc)
+        access = hosted_url.access_in(self.config.rpc)
         if access is None:
             return None
         return Membership(peer_id_of(access.host_key), Identity.from_seed(access.secret), access.proxy)

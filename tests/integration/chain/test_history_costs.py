@@ -89,7 +89,7 @@ def test_the_archive_answers_like_memory(public: Network, tmp_path: Path, monkey
 
     everything = history.all()
     memory = EventIndex()
-    memory.replace_from(0, everything, history.head)
+    memory.replace_from(0, everything, history.latest_block_number)
     assert projection_of(history) == projection_of(memory)  # type: ignore[arg-type]
     assert running_jobs(history) == running_jobs(memory)  # type: ignore[arg-type]
     for event in everything:
@@ -119,7 +119,7 @@ def test_a_poll_stores_no_gap_and_outlasts_a_lagging_node(public: Network, tmp_p
     sponsor = public.client(tokens=100 * HYDRA)
     with FaultProxy(public.url, Plan()) as proxy:
         history = reader(public, tmp_path, proxy.url).history
-        behind = history.head
+        behind = history.latest_block_number
         opened = actions.open_job(sponsor, JOB, CAMPAIGN)
         proxy.plan.rule = lambda each: replica(behind, each) if each.method == "eth_getLogs" else forward(each)
         for _ in range(3):

@@ -88,7 +88,7 @@ def rollup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
 @pytest.fixture
 def world(rollup: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     monkeypatch.setattr("hydra_node.chain.tx.sender.POLL_SECONDS", 0.005)
-    monkeypatch.setattr("hydra_node.chain.rpc.outages.INITIAL_BACKOFF", 0.002)
+    monkeypatch.setattr("hydra_node.chain.rpc.retry.INITIAL_BACKOFF", 0.002)
     rollup.deployment.save(tmp_path / "deployment.json")
     with FaultProxy(rollup.url, Plan()) as proxy:
         yield World(rollup, proxy, rollup.account(tokens=10_000 * HYDRA), tmp_path)

@@ -7,8 +7,8 @@ from hydra_node.chain.bindings.events import Accused, AccuserRewarded, Certified
 from hydra_node.chain.bindings.structs import Certificate, Launch, Result, TrainingTerms
 from hydra_node.chain.contracts.actions import open_job, stake
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.committee_moves import move_digest, signer_of
 from hydra_node.chain.contracts.lifecycle import advance, current_phase
-from hydra_node.chain.contracts.moves import move_digest, signer_of
 from hydra_node.chain.enums import Role
 from tests.support.chain.committee import JOB, begin_training, decide, form_committee, make_move, skip_time
 from tests.support.chain.network import Network

@@ -13,7 +13,7 @@ import pytest
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.actions import commit_submission, open_job
 from hydra_node.chain.enums import Role
-from hydra_node.chain.rpc.outages import Outages
+from hydra_node.chain.rpc.retry import RetryPolicy
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE, URGENT_FACTOR
 from hydra_node.chain.tx.outbox import OutboxEntry, TxState
 from hydra_node.chain.tx.sender import Sender
@@ -169,7 +169,7 @@ def test_a_daemon_gives_up_an_ordinary_call_above_the_cap(anvil_network: Network
     sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
     accept = replace(gift(receiver), title="Committees.accept", gas=700_000)
     monkeypatch.setattr(network.rpc.outages, "patience", math.inf)
-    monkeypatch.setattr(Outages, "report", lambda _, text: pytest.fail(text))
+    monkeypatch.setattr(RetryPolicy, "report", lambda _, text: pytest.fail(text))
     with overtaken_by_the_price(network, sender, accept), pytest.raises(TransactionReplacedError):
         sender.send(accept, timeout=20)
     assert balance(network, receiver) == 0

@@ -14,7 +14,7 @@ from eth_abi.abi import encode
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.generated import HydraToken
-from hydra_node.chain.rpc import outages
+from hydra_node.chain.rpc import retry
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import (
@@ -267,7 +267,7 @@ def test_a_slow_execution_is_not_requested_twice(method: str, monkeypatch: pytes
 def test_an_outage_is_reported_only_if_a_retry_fails_too(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(outages, "QUIET_SECONDS", 0.0)
+    monkeypatch.setattr(retry, "QUIET_SECONDS", 0.0)
     for failures, is_reported in ((1, False), (2, True)):
         with server([(503, b"")] * failures + [answer(GOOD)]) as (url, _):
             Rpc(url).request("eth_chainId")

@@ -127,7 +127,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
     if noun == "job":
         client.history.refresh()
         store = BlockStore(home / "nodes" / "me" / "store")
-        spec = json.loads(store.get(Cid.parse(lifecycle.opening(client.history, number).terms.spec_cid)))
+        spec = json.loads(store.get(Cid.parse(lifecycle.opening_event(client.history, number).terms.spec_cid)))
         assert {spec["dataset"], spec["program"]} <= set(map(str, store.public()))
     renamed = with_keys(tmp_path, [], request_id="second") if noun == "job" else ["--request-id=second"]
     for _ in range(2):

@@ -16,7 +16,7 @@ import requests
 from hydra_node import Client, Config, HostedNetwork, HydraError
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.chain.rpc.hosted import access_in
+from hydra_node.chain.rpc.hosted_url import access_in
 from hydra_node.daemon import LOG_FILE, background
 from hydra_node.devnet.chains import free_port
 from hydra_node.hosting.network import DEFAULT_CREDITS

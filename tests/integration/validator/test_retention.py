@@ -57,7 +57,7 @@ async def test_inputs_of_a_job_without_a_result_are_deleted_unless_the_operator_
             await TrainingJudge(services, job.job.job_id).assess()
             for campaign in campaigns:
                 await CampaignJudge(services, campaign.id).assess()
-            terms = lifecycle.opening(services.watch.client.history, campaigns[0].id).terms
+            terms = lifecycle.opening_event(services.watch.client.history, campaigns[0].id).terms
             store.pin(policy := Cid.parse(terms.spec_cid))
             assert store.has(dataset)
             for job_id in (campaigns[0].id, job.job.job_id):

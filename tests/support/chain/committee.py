@@ -5,7 +5,7 @@ from hydra_node.chain.bindings.events import TrainerJoined
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Certificate, JobTerms, Launch, Lot, Result, Seating
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.moves import Move, move_digest
+from hydra_node.chain.contracts.committee_moves import Move, move_digest
 from hydra_node.chain.enums import Role, Stage
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.transactions import Receipt

@@ -176,7 +176,7 @@ def test_deadlines_are_shown_at_the_time_when_they_will_pass(monkeypatch: pytest
     deadline = 1_800_000_000
     after_a_night = chain_clock.format_timestamp(deadline + NIGHT)
     for lag in (NIGHT, NIGHT + 10):
-        chain_clock.show_dates_later_by(lag)
+        chain_clock.set_display_offset(lag)
         assert chain_clock.format_timestamp(deadline) == after_a_night
 
 

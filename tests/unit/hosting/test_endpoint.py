@@ -8,8 +8,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from hydra_node.chain.rpc import channel, greeting
-from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.chain.rpc import greeting, host_connection
+from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.devnet.chains import free_port
 from hydra_node.devnet.jsonrpc import SimulatedCall
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
@@ -21,7 +21,7 @@ BURST = 3
 
 
 async def test_a_member_that_keeps_polling_closes_the_connections_of_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(channel, "MAX_IDLE_SECONDS", 0.2)
+    monkeypatch.setattr(host_connection, "MAX_IDLE_SECONDS", 0.2)
     all_asking = asyncio.Barrier(BURST)
 
     async def meet() -> int:
@@ -33,7 +33,7 @@ async def test_a_member_that_keeps_polling_closes_the_connections_of_a_burst(mon
     caller = Caller({"meet": meet, "poll": poll})
     endpoint = ChainEndpoint(lambda *_: None, lambda _: caller)
     identity, port = Identity.from_seed(bytes(32)), free_port()
-    member = channel.HostEndpoint(HostAccess(identity.public_key, bytes(range(32)), (f"127.0.0.1:{port}",)))
+    member = host_connection.HostEndpoint(HostAccess(identity.public_key, bytes(range(32)), (f"127.0.0.1:{port}",)))
     async with PeerNode.start(identity, "127.0.0.1", port) as host, contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(endpoint.close)
         host.transport.share_port(greeting.PROTOCOL, endpoint.authenticate)

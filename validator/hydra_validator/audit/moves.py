@@ -13,7 +13,7 @@ import msgspec
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.bindings.structs import Certificate, Launch, Seating
-from hydra_node.chain.contracts.moves import Move, move_digest, signer_of
+from hydra_node.chain.contracts.committee_moves import Move, move_digest, signer_of
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.p2p.errors import MalformedFrameError, PeerError

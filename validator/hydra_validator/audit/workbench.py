@@ -17,7 +17,7 @@ import msgspec
 
 from hydra_node.chain.bindings.events import Accepted, Accused, DrawRequested, JobOpened, VoteOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.contracts.lifecycle import job_state, opening
+from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.compute.engine.kernels import compile_kernels
@@ -105,7 +105,7 @@ async def assess(bench: "Workbench", thread: Executor) -> float:
         start_in_advance(bench.grant, sandboxed.__name__)
         await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
         # On a hosted network, accepting the job gives its inputs to its sponsor and trainers. See `protocol.access`.
-        for cid in (opening(services.watch.client.history, job_id).terms.spec_cid, spec.program, spec.dataset):
+        for cid in (opening_event(services.watch.client.history, job_id).terms.spec_cid, spec.program, spec.dataset):
             await services.host.exchange.require_possession(state.sponsor, Cid.parse(cid))
         if spec.steps * spec.global_batch * terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")

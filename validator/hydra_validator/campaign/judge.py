@@ -304,7 +304,7 @@ class CampaignJudge(Judge):
         async with self._loading:
             if self._loaded is None:
                 host, stall = self._host, self._stall_seconds
-                terms = lifecycle.opening(self._history, self.job_id).terms
+                terms = lifecycle.opening_event(self._history, self.job_id).terms
                 spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
                 policy = await asyncio.to_thread(CampaignPolicy.from_bytes, spec, digest=terms.spec_hash)
                 limits = {policy.reference: payload_limit(policy.view, MAX_REFERENCE)} if policy.reference else {}

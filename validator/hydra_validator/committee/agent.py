@@ -137,7 +137,7 @@ class JobAgent:
 
     def _is_first_time(self, question: str) -> bool:
         """Return whether a question is new at this head and time. A hosted chain's time passes without blocks."""
-        moment = (self._history.head, self._watch.now)
+        moment = (self._history.latest_block_number, self._watch.now)
         is_new = self._asked_at.get(question) != moment
         self._asked_at[question] = moment
         return is_new

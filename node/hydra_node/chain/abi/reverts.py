@@ -107,7 +107,7 @@ class TokenRefusedError(RevertedError):
 
 
 @contextmanager
-def explaining_reverts(currency: Callable[[], Currency]) -> Iterator[None]:
+def explain_reverts(currency: Callable[[], Currency]) -> Iterator[None]:
     """Restate the reverts of a deployment's transactions in its currency, and tell those of its token apart."""
     try:
         yield

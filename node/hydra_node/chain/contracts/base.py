@@ -9,7 +9,7 @@ from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import load
 from hydra_node.chain.abi.codec import encode_call, from_abi, offline_web3
-from hydra_node.chain.abi.reverts import decode_revert, explaining_reverts, revert_data
+from hydra_node.chain.abi.reverts import decode_revert, explain_reverts, revert_data
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
@@ -91,5 +91,5 @@ class Contract:
         """Send a transaction, at most once per idempotency `key`, and wait until it is mined. See `Sender.send`."""
         sender = require_sender(self._sender, f"{self.NAME}.{name}")
         scoped_key = None if key is None else self._scoped(key)
-        with explaining_reverts(self._currency):
+        with explain_reverts(self._currency):
             return sender.send(self.call(name, *args), key=scoped_key)

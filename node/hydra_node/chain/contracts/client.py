@@ -9,8 +9,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeVar
 
-from hydra_node.chain import frozen
-from hydra_node.chain.abi.reverts import explaining_reverts
+from hydra_node.chain import frozen_abi
+from hydra_node.chain.abi.reverts import explain_reverts
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts import releases
 from hydra_node.chain.contracts.base import Contract, require_sender
@@ -26,9 +26,9 @@ from hydra_node.chain.contracts.generated import (
     TrainingRegistry,
     Voting,
 )
+from hydra_node.chain.contracts.lost_transactions import resend_lost
 from hydra_node.chain.contracts.plan import Parameters, Profile, parse_values
 from hydra_node.chain.contracts.poller import Poller, intervals_of
-from hydra_node.chain.contracts.resending import resend_lost
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog, LogDecoder
@@ -113,7 +113,7 @@ class ChainClient:
 
     def send(self, call: ContractCall, *, key: str | None = None) -> Receipt:
         """Send a call and wait until it is mined. Raises `HydraError` and the errors of `Sender.send`."""
-        with explaining_reverts(lambda: self.currency):
+        with explain_reverts(lambda: self.currency):
             return require_sender(self.sender, "this operation").send(call, key=key)
 
     def operation(self) -> AbstractContextManager[object]:
@@ -158,7 +158,7 @@ class ChainClient:
     def _poll(self) -> None:
         self.history.poll()
         if self.rpc.host_key is not None:  # an outage while this process runs adds to the lag
-            clock.show_dates_later_by(time.time() - self.history.now)
+            clock.set_display_offset(time.time() - self.history.now)
 
     @cached_property
     def currency(self) -> Currency:
@@ -212,7 +212,7 @@ class ChainClient:
         return kind(self.rpc, address, self.sender, lambda: self.currency, self._require_callable)
 
     def _require_callable(self, function: str) -> None:
-        if self.deployment.is_older and function not in frozen.FUNCTIONS:
+        if self.deployment.is_older and function not in frozen_abi.FUNCTIONS:
             raise self.deployment.mismatch()
 
 
@@ -230,7 +230,7 @@ def open_endpoint(url: str, deployment: Deployment, state_dir: Path, patience: f
     chain_id = deployment.chain_id
     if chain_id == HOSTED_CHAIN:
         rpc = Rpc(url, chain_id=chain_id, retry_timeout=patience or RETRY_SECONDS)
-        clock.show_dates_later_by(time.time() - clock.chain_time(rpc))
+        clock.set_display_offset(time.time() - clock.chain_time(rpc))
         return rpc
     if _is_devnet(deployment):  # a devnet that does not answer has usually been stopped
         Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT).check_chain(chain_id)
@@ -269,7 +269,7 @@ def connect(
         max_fee: The most wei that one transaction may cost.
         patience: Seconds for which an outage is retried once the endpoint has worked. The default suits a command.
         repairs_outbox: Whether to replace a damaged outbox; see `tx.repair`.
-        only_to_withdraw: Whether to accept an older release's contracts, of which only `chain.frozen` can be used.
+        only_to_withdraw: Whether to accept an older release's contracts, of which only `chain.frozen_abi` can be used.
 
     Returns:
         A client, read-only if there is no wallet.
@@ -281,7 +281,7 @@ def connect(
         HydraError: The URL is malformed.
         RpcUnavailableError: No endpoint responded in time.
     """
-    deployment = releases.usable(Deployment.load(deployment_path), only_to_withdraw=only_to_withdraw)
+    deployment = releases.usable_deployment(Deployment.load(deployment_path), only_to_withdraw=only_to_withdraw)
     folder = state_dir or deployment_path.parent
     rpc = open_endpoint(rpc_url, deployment, folder, patience)
     deployment.check(rpc)

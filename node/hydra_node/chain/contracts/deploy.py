@@ -23,7 +23,7 @@ from hydra_node.chain.contracts.verification import check_operator, check_window
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.tracking import simulate
+from hydra_node.chain.tx.tracker import simulate
 from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
 from hydra_node.errors import HydraError
 from hydra_node.system import release

@@ -40,7 +40,7 @@ class JobEndedError(HydraError):
     """A job ended before the awaited event."""
 
 
-def opening(history: EventStore, job_id: int) -> JobOpened:
+def opening_event(history: EventStore, job_id: int) -> JobOpened:
     """Return a job's `JobOpened` event. Raises HydraError."""
     return _latest(history, JobOpened, job_id)
 
@@ -205,7 +205,7 @@ def current_phase(client: ChainClient, number: int) -> Phase:
 def last_phase(history: EventStore, number: int) -> Phase:
     """Return a job's phase as of the last refresh or poll, without a request. Raises HydraError."""
     now = history.now
-    opening(history, number)
+    opening_event(history, number)
     return phase_of(projection_of_job(history, number), now, number)
 
 

@@ -13,8 +13,8 @@ def is_of_this_release(deployment: Deployment) -> bool:
     return plan.addresses_of(origin.factory, plan.parse_values(origin.parameters)) == deployment.addresses
 
 
-def usable(deployment: Deployment, *, only_to_withdraw: bool = False) -> Deployment:
-    """Return the deployment as a client must see it. It `is_older` only if it must be limited to `chain.frozen`.
+def usable_deployment(deployment: Deployment, *, only_to_withdraw: bool = False) -> Deployment:
+    """Return the deployment as a client must see it. It `is_older` only if it must be limited to `chain.frozen_abi`.
 
     Raises:
         OtherReleaseError: Its contracts are another release's, whose calls would revert without a reason.

@@ -17,7 +17,7 @@ _SINGLE_WORDS = ("address", "bool", "bytes32", "uint")
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class EventLayout:
     """The layout of one kind of event.
 
     Attributes:
@@ -57,7 +57,7 @@ def _decode(params: dict[str, Any], encoded: bytes) -> dict[str, Any]:
 
 
 @cache
-def layouts_in(contract: str) -> dict[bytes, Layout]:
+def layouts_in(contract: str) -> dict[bytes, EventLayout]:
     """Return the layouts of a contract's events by signature."""
     layouts = {}
     for abi in artifacts.load(contract).entries("event"):
@@ -65,15 +65,15 @@ def layouts_in(contract: str) -> dict[bytes, Layout]:
         topics = {name: param for name, param in params.items() if param["indexed"]}
         data = {name: param for name, param in params.items() if not param["indexed"]}
         signature = event_abi_to_log_topic(abi)
-        layouts[signature] = Layout(getattr(events, abi["name"], None), signature, topics, data)
+        layouts[signature] = EventLayout(getattr(events, abi["name"], None), signature, topics, data)
     return layouts
 
 
 @cache
-def _layouts_by_kind() -> dict[type[ContractEvent] | None, Layout]:
+def _layouts_by_kind() -> dict[type[ContractEvent] | None, EventLayout]:
     return {layout.kind: layout for name in artifacts.names() for layout in layouts_in(name).values()}
 
 
-def layout_of(kind: type[ContractEvent]) -> Layout:
+def layout_of(kind: type[ContractEvent]) -> EventLayout:
     """Return the layout of a class of `chain.bindings.events`."""
     return _layouts_by_kind()[kind]

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from eth_abi.exceptions import DecodingError
 from eth_typing import Hash32
 
-from hydra_node.chain import frozen
+from hydra_node.chain import frozen_abi
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.deployment import Deployment
@@ -170,7 +170,7 @@ class LogRange:
     records: Sequence[LogRecord]
 
 
-class Tip(NamedTuple):
+class LatestBlock(NamedTuple):
     """The latest block, with the chain time as its `timestamp`.
 
     Hashes are in hex, and `may_have_logs` is false only if the block's header rules logs out.
@@ -186,7 +186,7 @@ class Tip(NamedTuple):
 class LogDecoder:
     """Turns raw logs into the bindings' events, given the contracts' addresses by name.
 
-    With `only_frozen`, it skips all but the events of `chain.frozen`, since an older release may mean others otherwise.
+    With `only_frozen`, it skips all but the events of `chain.frozen_abi`.
     """
 
     def __init__(self, rpc: Rpc, addresses: Mapping[str, str], *, only_frozen: bool = False) -> None:
@@ -259,11 +259,13 @@ class EventLog:
         self._ranges = RangeReader(rpc, addresses)
         self._max_chunk = self._chunk = chunk
 
-    def tip(self) -> Tip:
+    def tip(self) -> LatestBlock:
         """Return the latest block."""
         block = self._rpc.request("eth_getBlockByNumber", "latest", False)
         number, timestamp = to_int(block["number"]), time_at(block)
-        return Tip(number, block["hash"].lower(), timestamp, block.get("parentHash") or "", _may_have_logs(block))
+        return LatestBlock(
+            number, block["hash"].lower(), timestamp, block.get("parentHash") or "", _may_have_logs(block)
+        )
 
     def glance(self, first: int, last: int) -> list[LogRecord] | None:
         """Return one node's answer for a range, which may be incomplete, or None if it takes more than one request."""
@@ -322,7 +324,7 @@ class EventLog:
 
 def _is_frozen(contract: str, topics: Sequence[bytes]) -> bool:
     layout = layouts_in(contract).get(topics[0]) if topics and contract in _contract_names() else None
-    return layout is not None and layout.kind is not None and layout.kind.__name__ in frozen.EVENTS
+    return layout is not None and layout.kind is not None and layout.kind.__name__ in frozen_abi.EVENTS
 
 
 _contract_names = cache(artifacts.names)

@@ -25,7 +25,7 @@ from hydra_node.chain.database import is_corruption, open_database, transaction
 from hydra_node.chain.events import rollbacks
 from hydra_node.chain.events.archive import INDEXES, Archive
 from hydra_node.chain.events.index import EventIndex
-from hydra_node.chain.events.logs import RECENT_BLOCKS, EventLog, Log, LogRange, LogRecord, Tip
+from hydra_node.chain.events.logs import RECENT_BLOCKS, EventLog, LatestBlock, Log, LogRange, LogRecord
 from hydra_node.chain.rpc.schema import LOG_FIELDS
 from hydra_node.errors import HydraError
 from hydra_node.system import filesystem
@@ -85,7 +85,7 @@ class EventStore(EventIndex):
         is_hosted: Whether the chain is a host's, on which a replaced block means that a backup was restored.
 
     Attributes:
-        head: The number of the latest block that was read, or -1.
+        latest_block_number: The number of the latest block that was read, or -1.
         now: The chain time at that read, or 0. It is set last, so whoever has read it finds the events up to it.
         rollbacks: The restores of an older backup that this machine has ever noticed, oldest first.
     """
@@ -114,8 +114,8 @@ class EventStore(EventIndex):
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tips: deque[tuple[int, str]] = deque(maxlen=_REMEMBERED_TIPS)  # of past refreshes, newest first
         self._head = -1  # of the refresh that is under way
-        self._polled: Tip | None = None
-        self.head = -1
+        self._polled: LatestBlock | None = None
+        self.latest_block_number = -1
         self.now = 0
         self.rollbacks: tuple[rollbacks.Rollback, ...] = ()
 
@@ -168,12 +168,12 @@ class EventStore(EventIndex):
         self._loaded = self._polled = None
         self._tips.clear()
 
-    def _reach(self, tip: Tip) -> None:
+    def _reach(self, tip: LatestBlock) -> None:
         self._polled = tip
-        self.head = tip.number
+        self.latest_block_number = tip.number
         self.now = tip.timestamp
 
-    def _sync(self, tip: Tip) -> None:
+    def _sync(self, tip: LatestBlock) -> None:
         place = (tip.number, tip.hash)
         if self._tips and self._tips[0] == place:
             return
@@ -193,7 +193,7 @@ class EventStore(EventIndex):
             self._move_anchor(batch.last)
         self._tips.appendleft(place)
 
-    def _skim(self, tip: Tip) -> bool:
+    def _skim(self, tip: LatestBlock) -> bool:
         """Read the new logs without a witness, which costs a request for each empty block. Return if that has worked.
 
         The query begins at the block of the last stored log. An answer that repeats that block is on the same fork,
@@ -240,7 +240,7 @@ class EventStore(EventIndex):
             start = max(start, unchanged + 1)
         return min(progress.next, start, self._head)
 
-    def _last_unchanged(self, tip: Tip) -> int:
+    def _last_unchanged(self, tip: LatestBlock) -> int:
         """Forget the tips that a reorg has replaced, and return the number of the newest other one, or -1."""
         while self._tips:
             number, block_hash = self._tips[0]
@@ -249,7 +249,7 @@ class EventStore(EventIndex):
             self._tips.popleft()
         return -1
 
-    def _latest_block(self) -> Tip:
+    def _latest_block(self) -> LatestBlock:
         """Return the head. A stale reply must not pass for a rollback, which removes events."""
         synced = self._progress().next - 1
         self._log.observe(synced)
@@ -257,7 +257,7 @@ class EventStore(EventIndex):
         if tip.number >= synced or self._may_lag:
             return tip
         synced_hash = self._log.block_hash(synced)
-        return Tip(synced, synced_hash, max(self.now, tip.timestamp)) if synced_hash else tip
+        return LatestBlock(synced, synced_hash, max(self.now, tip.timestamp)) if synced_hash else tip
 
     def _is_same_chain(self) -> bool:
         """Return whether the anchor block is still canonical."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.rpc.schema import FullBlock, parse_full_block
 
@@ -42,7 +42,7 @@ class Rpc:
     ) -> None:
         from hydra_node.chain.rpc.provider import FailoverProvider, create_web3
 
-        self.host_key = hosted.key_in(url)
+        self.host_key = hosted_url.key_in(url)
         self._provider = FailoverProvider(url, chain_id, retry_timeout, timeout)
         self.name = self._provider.name
         self.outages = self._provider.outages

@@ -20,7 +20,7 @@ def chain_time(rpc: Rpc) -> int:
     return time_at(rpc.request("eth_getBlockByNumber", "latest", False))
 
 
-def show_dates_later_by(seconds: float) -> None:
+def set_display_offset(seconds: float) -> None:
     """Have `format_timestamp` allow for a hosted network's clock, which is behind by all of its downtime so far."""
     if abs(seconds - _Display.lag_seconds) > _LAG_TOLERANCE_SECONDS:
         _Display.lag_seconds = max(0, round(seconds))

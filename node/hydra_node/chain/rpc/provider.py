@@ -1,8 +1,8 @@
 """A web3.py provider that retries requests and fails over between HTTP endpoints.
 
 Only a well-formed result or a definite error ends a request. After anything else, it moves to the next endpoint or is
-retried; see `Outages`. The timeout starts short and grows quickly: a lost request is retried soon, but a slow node is
-not flooded with duplicates. With several endpoints, each must pass a health check (chain ID and head block) before
+retried; see `RetryPolicy`. The timeout starts short and grows quickly: a lost request is retried soon, but a slow node
+is not flooded with duplicates. With several endpoints, each must pass a health check (chain ID and head block) before
 first use and after every failure.
 
 A signed transaction that may have arrived is never retried here, because Ganache executes a duplicate that arrives
@@ -38,10 +38,10 @@ from web3.providers import BaseProvider, JSONBaseProvider
 from web3.types import BlockData, BlockIdentifier, RPCEndpoint, RPCResponse
 
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.chain.rpc import hosted
-from hydra_node.chain.rpc.channel import HostEndpoint
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.errors import REVERTED, NoResponseError, RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.rpc.outages import CHECK_THE_NODE, WAIT_FOR_THE_HOST, Outages
+from hydra_node.chain.rpc.host_connection import HostEndpoint
+from hydra_node.chain.rpc.retry import CHECK_THE_NODE, WAIT_FOR_THE_HOST, RetryPolicy
 from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, parse_result, to_int
 from hydra_node.chain.rpc.transport import HttpEndpoint, RpcEndpoint
 
@@ -156,7 +156,7 @@ _DATED_VIEW = (
 )
 
 
-class Freshness:
+class MonotonicReads:
     """The highest block seen, and the reads that respect it. Thread-safe."""
 
     def __init__(self) -> None:
@@ -315,11 +315,11 @@ class FailoverProvider(JSONBaseProvider):
     def __init__(self, url: str, chain_id: int | None, retry_timeout: float, timeout: float) -> None:
         super().__init__()
         urls = dict.fromkeys(part.strip() for part in url.split(",") if part.strip()) or [url]
-        access = hosted.access_in(url)
+        access = hosted_url.access_in(url)
         self._http: list[RpcEndpoint] = [HostEndpoint(access)] if access else [HttpEndpoint(each) for each in urls]
         self.name = ", ".join(endpoint.name for endpoint in self._http)
-        self.outages = Outages(self.name, retry_timeout, WAIT_FOR_THE_HOST if access else CHECK_THE_NODE)
-        self.freshness = Freshness()
+        self.outages = RetryPolicy(self.name, retry_timeout, WAIT_FOR_THE_HOST if access else CHECK_THE_NODE)
+        self.freshness = MonotonicReads()
         self.chain_id = chain_id
         self.is_public = False
         self._timeout = timeout

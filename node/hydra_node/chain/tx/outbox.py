@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 
 
 @contextmanager
-def cleaning_up(warning: str) -> Iterator[None]:
+def warn_on_failure(warning: str) -> Iterator[None]:
     """Log `warning` if the block fails, because a caller who saw an error after a payment would pay again."""
     try:
         yield
@@ -299,7 +299,7 @@ class Outbox:
 
 def _remove(lock: FileLock) -> None:
     # Windows cannot delete an open file. Releasing it first is safe, since no later owner has the same name.
-    with cleaning_up("cannot remove a lock file"):
+    with warn_on_failure("cannot remove a lock file"):
         lock.release()
         filesystem.remove(Path(lock.lock_file))
 

@@ -29,7 +29,7 @@ from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.rpc.outages import Outages
+from hydra_node.chain.rpc.retry import RetryPolicy
 from hydra_node.chain.tx.fees import (
     DEFAULT_MAX_FEE,
     TRANSFER_GAS,
@@ -41,9 +41,9 @@ from hydra_node.chain.tx.fees import (
     fee_cap,
     market_fees,
 )
-from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, cleaning_up
+from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, warn_on_failure
 from hydra_node.chain.tx.repair import replace_if_damaged
-from hydra_node.chain.tx.tracking import MAX_TRANSACTION_GAS, Tracker, simulate
+from hydra_node.chain.tx.tracker import MAX_TRANSACTION_GAS, Tracker, simulate
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
     ContractCall,
@@ -70,7 +70,7 @@ class AccountBusyError(HydraError):
 
 
 @contextmanager
-def lock_account(file: Path, address: str, seconds: float, outages: Outages) -> Iterator[None]:
+def lock_account(file: Path, address: str, seconds: float, outages: RetryPolicy) -> Iterator[None]:
     """Hold an account's lock file. Raises `AccountBusyError`.
 
     The wait ends after `seconds` plus the patience of `outages`, because the holder may be waiting for the chain.
@@ -106,7 +106,7 @@ def _try_locking(file: Path) -> Iterator[bool]:
             lock.acquire(timeout=1, poll_interval=_POLL_SECONDS)
         yield lock.is_locked
     finally:
-        with cleaning_up(f"cannot release {file}"), ExitStack() as stack:
+        with warn_on_failure(f"cannot release {file}"), ExitStack() as stack:
             stack.callback(turn.release)
             lock.release()
 
@@ -310,7 +310,7 @@ class Sender:
 
     def _mark_reported(self, operation: TxScope) -> None:
         # All at once, or repeating an interrupted operation would send its first calls again.
-        with cleaning_up("the next identical transaction will be taken for a rerun of this one"):
+        with warn_on_failure("the next identical transaction will be taken for a rerun of this one"):
             self.outbox.mark_reported(operation.finished)
 
     @contextmanager

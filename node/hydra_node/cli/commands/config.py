@@ -9,7 +9,7 @@ import typer
 
 from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.cli.console.output import Output
 from hydra_node.ipfs.kubo.client import check_api_address
 from hydra_node.p2p.address import PeerAddress
@@ -48,7 +48,7 @@ def show(output: Output) -> None:
         source = settings.variable_of(name)
         if source not in os.environ:
             source = "file" if name in saved else "default"
-        rows.append((name, hosted.without_secret(current.get(name, "")), source, option.help))
+        rows.append((name, hosted_url.without_secret(current.get(name, "")), source, option.help))
     output.table("settings", ("setting", "value", "from", "meaning"), rows, "")
     output.event("file", f"configuration file: {settings.config_file()}", file=str(settings.config_file()))
 

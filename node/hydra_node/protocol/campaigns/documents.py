@@ -4,7 +4,7 @@ from functools import partial
 
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
-from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
+from hydra_node.chain.contracts.lifecycle import opening_event, wrong_kind
 from hydra_node.chain.events.store import EventStore
 from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid
@@ -20,7 +20,7 @@ def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
     """Return a campaign's limits and bond. Raises HydraError."""
     opened = history.find(CampaignOpened, job_id=campaign)
     if not opened:
-        raise wrong_kind(campaign, opening(history, campaign).kind)
+        raise wrong_kind(campaign, opening_event(history, campaign).kind)
     return opened[0].terms
 
 

@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
+from hydra_node.chain.contracts.lifecycle import opening_event, wrong_kind
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, program_files, with_links
@@ -122,7 +122,7 @@ def load_spec(
     history = client.history
     if not history.latest(JobOpened, job_id=job_id):
         history.refresh()
-    opened = opening(history, job_id)
+    opened = opening_event(history, job_id)
     if opened.kind != Kind.TRAINING:
         raise wrong_kind(job_id, opened.kind)
     terms = lifecycle.training_terms(history, job_id)

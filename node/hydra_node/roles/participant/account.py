@@ -15,7 +15,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.tx.outbox import Outbox, TxState
 from hydra_node.chain.tx.sender import outbox_path
-from hydra_node.chain.tx.tracking import Tracker
+from hydra_node.chain.tx.tracker import Tracker
 from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, funding_remedy
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Event, Listener, Notice, TokensMoved, Topic

@@ -3,7 +3,7 @@
 import asyncio
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
@@ -38,7 +38,7 @@ async def find_policy(client: ChainClient, host: Host, number: int) -> CampaignP
 
 async def fetch_title(client: ChainClient, host: Host, number: int) -> str | None:
     """Return the title of a job or campaign, or None if no peer provides it."""
-    if opening(client.history, number).kind == Kind.TRAINING:
+    if opening_event(client.history, number).kind == Kind.TRAINING:
         spec = await fetch_spec(client, host.ipfs, number)
         return job_title(spec) if spec else None
     policy = await find_policy(client, host, number)

@@ -19,7 +19,7 @@ import msgspec
 
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.deployment import Deployment, Origin
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.greeting import INVITATION_SIZE
 from hydra_node.errors import HydraError
 from hydra_node.p2p.address import PeerAddress
@@ -31,7 +31,9 @@ MAX_PEERS = 8
 MAX_LENGTH = 4096
 _FOR_COMPUTERS = "/computer="
 _PAGE_LINK = re.compile(r"https?://[^/\s]{1,200}/#class=[0-9a-f]{32}")
-_INVITATION = re.compile(rf"({_PAGE_LINK.pattern}){_FOR_COMPUTERS}({hosted.ADDRESSES_PATTERN})/([A-Za-z0-9_-]{{64}})")
+_INVITATION = re.compile(
+    rf"({_PAGE_LINK.pattern}){_FOR_COMPUTERS}({hosted_url.ADDRESSES_PATTERN})/([A-Za-z0-9_-]{{64}})"
+)
 _Wire = tuple[
     Annotated[str, msgspec.Meta(max_length=64)],
     Annotated[int, msgspec.Meta(ge=1, le=2**53)],
@@ -127,7 +129,7 @@ class InvitationLink:
         link = cls(secrets[:PUBLIC_KEY_SIZE], secrets[-INVITATION_SIZE:], addresses, page_link=match[1])
         try:
             for address in addresses:
-                host, port = hosted.split_address(address)
+                host, port = hosted_url.split_address(address)
                 PeerAddress.parse(str(PeerAddress(host, port, peer_id_of(link.host_key))))
         except (ValueError, HydraError):
             raise _incomplete() from None

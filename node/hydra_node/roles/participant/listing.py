@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state, no_such_job, opening, phase_of, wrong_kind
+from hydra_node.chain.contracts.lifecycle import job_state, no_such_job, opening_event, phase_of, wrong_kind
 from hydra_node.chain.contracts.projection import projection_of
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
@@ -94,7 +94,7 @@ def title_file(session: Session, spec_hash: bytes) -> Path:
 
 
 def _cached_title(session: Session, number: int) -> str | None:
-    path = title_file(session, opening(session.reader.history, number).terms.spec_hash)
+    path = title_file(session, opening_event(session.reader.history, number).terms.spec_hash)
     if not path.exists():
         return None
     title = path.read_text(encoding="utf-8", errors="replace")
@@ -113,5 +113,5 @@ async def _fetch_titles(session: Session, numbers: list[int]) -> dict[int, str]:
     for number, title in titles.items():
         # The sponsor of an open job may come online at any moment.
         if title != UNAVAILABLE or job_state(client.history, number).ended_at:
-            write_private(title_file(session, opening(client.history, number).terms.spec_hash), title.encode())
+            write_private(title_file(session, opening_event(client.history, number).terms.spec_hash), title.encode())
     return titles

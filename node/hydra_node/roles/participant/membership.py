@@ -12,11 +12,11 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.verification import verify
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.chain.rpc import channel, greeting
+from hydra_node.chain.rpc import greeting, host_connection
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
 from hydra_node.chain.rpc.greeting import Application, GreetingReply, HostResources, MemberStanding, NotAMemberError
-from hydra_node.chain.rpc.hosted import HostAccess, split_address
+from hydra_node.chain.rpc.hosted_url import HostAccess, split_address
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.address import is_in_own_network
@@ -69,7 +69,7 @@ def find_host(link: InvitationLink) -> InvitationLink:
     address, reply = _greet(HostAccess(link.host_key, secrets.token_bytes(32), link.addresses))
     if not release.is_compatible(reply.release):
         raise release.mismatch("this network", reply.release, owner="the host")
-    return replace(link, addresses=channel.with_first(link.addresses, address))
+    return replace(link, addresses=host_connection.with_first(link.addresses, address))
 
 
 def apply(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, ChainClient]:
@@ -145,7 +145,7 @@ def fetch_host_resources(session: Session) -> HostResources:
 def _greet(access: HostAccess, application: Application | None = None) -> tuple[str, GreetingReply]:
     """Return the address at which the host has answered, and its answer. Raises RpcUnavailableError."""
     try:
-        visit = channel.visit(access, CONNECT_SECONDS, application)
+        visit = host_connection.greet_host(access, CONNECT_SECONDS, application)
     except NoResponseError as error:
         raise RpcUnavailableError(f"the host cannot be reached ({error})", remedy=_advise(access)) from None
     visit.connection.close()

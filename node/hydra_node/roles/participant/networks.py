@@ -15,7 +15,7 @@ from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.contracts.verification import trusted_parties, verify
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import check_name
@@ -133,7 +133,7 @@ def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: boo
 
 def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, replace: bool) -> ChainClient:
     # A new link to the same host, as after a move, changes only the addresses.
-    is_same_host = hosted.key_in(settings.saved(session.config.home).get("rpc", "")) == offered.host_key
+    is_same_host = hosted_url.key_in(settings.saved(session.config.home).get("rpc", "")) == offered.host_key
     check_can_join_host(session, replace=replace or is_same_host)
     name = membership.choose_name(name)
     session.report(Busy("looking for the host"))

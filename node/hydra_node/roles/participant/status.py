@@ -10,7 +10,7 @@ from hydra_node.chain.contracts.lifecycle import (
     RETENTION_DAYS,
     WAITING_FOR_TRAINERS,
     current_phase,
-    opening,
+    opening_event,
     retained_until,
 )
 from hydra_node.chain.rpc.clock import chain_time
@@ -93,7 +93,7 @@ def escrow_fields(client: ChainClient, number: int) -> dict[str, Any]:
         "retained_until_at": retained_until(client.history, number),
         "committee": list(client.committees.members(number)),
         "declined": sorted({repr(e.reason) for e in client.history.find(Declined, job_id=number)}) or None,
-        "spec_hash": opening(client.history, number).terms.spec_hash.hex(),
+        "spec_hash": opening_event(client.history, number).terms.spec_hash.hex(),
     }
 
 

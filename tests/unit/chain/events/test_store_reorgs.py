@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.events import store as store_module
-from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord, Tip
+from hydra_node.chain.events.logs import EventLog, LatestBlock, LogRange, LogRecord
 from hydra_node.chain.events.store import EventStore
 
 DEPTH = 4
@@ -73,10 +73,10 @@ class Chain:
     def head(self) -> int:
         return len(self.blocks) - 1 if self.visible is None else self.visible
 
-    def tip(self) -> Tip:
+    def tip(self) -> LatestBlock:
         head = self.head()
         made, logs = self.blocks[head]
-        return Tip(head, self.block_hash(head) or "", made, self.block_hash(head - 1) or "", bool(logs))
+        return LatestBlock(head, self.block_hash(head) or "", made, self.block_hash(head - 1) or "", bool(logs))
 
     def glance(self, first: int, last: int) -> list[LogRecord]:
         return self.records(first, last - self.logs_behind)

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.rpc import outages
+from hydra_node.chain.rpc import retry
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
 from hydra_node.chain.rpc.transport import HttpEndpoint
@@ -36,7 +36,7 @@ def test_slow_node_is_not_flooded_with_retries(monkeypatch: pytest.MonkeyPatch, 
         clock.now += timeout
         raise NoResponseError("timeout", timed_out=True)
 
-    monkeypatch.setattr(outages, "time", clock)
+    monkeypatch.setattr(retry, "time", clock)
     monkeypatch.setattr(HttpEndpoint, "attempt", never_answers)
     with pytest.raises(RpcUnavailableError):
         Rpc("http://127.0.0.1:8545").request(method, {})

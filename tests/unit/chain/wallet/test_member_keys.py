@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node import Client, Config, HydraError
-from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.session.session import Session
 

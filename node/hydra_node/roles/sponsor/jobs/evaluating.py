@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets import sharded
 from hydra_node.datasets.readers import ReadOptions
@@ -90,7 +90,7 @@ def remembered(session: Session, number: int) -> Holdout | None:
 def _spec_hash(session: Session, number: int) -> bytes:
     history = session.reader.history
     history.refresh()
-    return opening(history, number).terms.spec_hash
+    return opening_event(history, number).terms.spec_hash
 
 
 def evaluate(

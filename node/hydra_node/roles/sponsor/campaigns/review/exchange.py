@@ -17,7 +17,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
@@ -50,7 +50,7 @@ async def serve_votes(host: Host, history: EventStore, ledger: ReviewStore) -> N
 
     def answer(member: MemberEntry, message: Message) -> Message:
         campaign, since = msgspec.msgpack.decode(message.body, type=_Request)
-        if member.account != opening(history, campaign).sponsor:
+        if member.account != opening_event(history, campaign).sponsor:
             raise HydraError(f"only its sponsor can review campaign {campaign}")
         if message.payload:
             decisions = msgspec.msgpack.decode(message.payload, type=list[_Decision])

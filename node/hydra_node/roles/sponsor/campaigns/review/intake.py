@@ -15,7 +15,7 @@ import msgspec
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
@@ -58,7 +58,9 @@ async def repeat_update(update: Callable[[], Awaitable[object]], is_over: Callab
 def delivery_of(client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy) -> Delivery:
     """Return the description of a campaign whose data this node stores."""
     prompted = policy.prompts.columns if policy.prompts else ()
-    return Delivery(campaign, opening(client.history, campaign).sponsor, str(host.directory), policy.columns, prompted)
+    return Delivery(
+        campaign, opening_event(client.history, campaign).sponsor, str(host.directory), policy.columns, prompted
+    )
 
 
 async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, ledger: ReviewStore) -> None:

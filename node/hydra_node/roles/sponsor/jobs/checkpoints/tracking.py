@@ -14,7 +14,7 @@ from typing import Self
 
 from hydra_node.chain.bindings.events import Certified, RoundOpened
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state, opening
+from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
@@ -78,7 +78,7 @@ class CurveTracker:
         """Return a tracker, unless the job has ended or another machine has planned it. Blocking."""
         client.history.refresh()
         # A stranger's program is never run unasked.
-        own = load_own_job(home, opening(client.history, number).terms.spec_hash)
+        own = load_own_job(home, opening_event(client.history, number).terms.spec_hash)
         if own is None or job_state(client.history, number).ended_at:
             return None
         spec, terms = load_spec(client, host.ipfs, number)

@@ -2,7 +2,7 @@
 
 On a network of an older release, `balance`, `claim`, `unstake` and `leave` work, and use nothing else. None of these
 functions approves or transfers a token, so it is safe to call them on contracts whose code cannot be verified.
-tests/unit/chain/test_frozen.py records their signatures, and the formats that a claim needs from older peers.
+tests/unit/chain/test_frozen_abi.py records their signatures, and the formats that a claim needs from older peers.
 """
 
 FUNCTIONS = frozenset(

@@ -22,7 +22,7 @@ from hydra_node.chain.events.logs import BlockReplacedError, LogDecoder
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import INSUFFICIENT_FUNDS, RpcError
-from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxAttempt, TxState, cleaning_up
+from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxAttempt, TxState, warn_on_failure
 from hydra_node.chain.tx.transactions import (
     ContractCall,
     InsufficientFundsError,
@@ -198,7 +198,7 @@ class Tracker:
         except BlockReplacedError:
             return None  # a reorg removed the block, or this node does not have it yet
         is_final = self._finality == 0 or self._is_buried(receipt)
-        with cleaning_up(f"{entry.call.title} was mined, but is listed as pending until the next refresh"):
+        with warn_on_failure(f"{entry.call.title} was mined, but is listed as pending until the next refresh"):
             self._outbox.set_state(entry.number, TxState.FINAL if is_final else TxState.MINED, receipt.block)
         return receipt
 

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from hydra_node.chain.rpc import greeting
 from hydra_node.chain.rpc.errors import NoResponseError
 from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, NotAMemberError
-from hydra_node.chain.rpc.hosted import MAX_ADDRESSES, HostAccess, is_proxy, join_address, split_address
+from hydra_node.chain.rpc.hosted_url import MAX_ADDRESSES, HostAccess, is_proxy, join_address, split_address
 from hydra_node.chain.rpc.transport import IDLE_CONNECTIONS, MIN_BYTES_PER_SECOND, RpcEndpoint
 
 MAX_IDLE_SECONDS = 30.0
@@ -35,7 +35,7 @@ _READ_BYTES = 2**16
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
+class GreetedConnection:
     """A connection on which the host at `address` has answered a greeting."""
 
     address: str
@@ -43,7 +43,7 @@ class Visit:
     connection: ssl.SSLSocket
 
 
-def visit(access: HostAccess, timeout: float, application: Application | None = None) -> Visit:
+def greet_host(access: HostAccess, timeout: float, application: Application | None = None) -> GreetedConnection:
     """Greet the host at the first of its addresses that answers within `timeout` seconds. Raises NoResponseError."""
     failures = {}
     for address in _addresses_to_try(access):
@@ -54,10 +54,10 @@ def visit(access: HostAccess, timeout: float, application: Application | None = 
                 answer = _exchange(connection, message, timeout, greeting.MAX_GREETING_BYTES)
                 reply = msgspec.json.decode(answer, type=GreetingReply)
                 on_failure.pop_all()
-                return Visit(address, reply, connection)
+                return GreetedConnection(address, reply, connection)
         except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
             failures[address] = error
-    reasons = "; ".join(f"{address}: {describe(error)}" for address, error in failures.items())
+    reasons = "; ".join(f"{address}: {describe_failure(error)}" for address, error in failures.items())
     timed_out = any(isinstance(error, TimeoutError) for error in failures.values())
     raise NoResponseError(reasons, arrived=False, timed_out=timed_out)
 
@@ -97,7 +97,7 @@ class HostEndpoint(RpcEndpoint):
         except BaseException as error:
             connection.close()  # a late response would be taken for that of the next request
             if isinstance(error, OSError):
-                raise NoResponseError(describe(error), timed_out=isinstance(error, TimeoutError)) from None
+                raise NoResponseError(describe_failure(error), timed_out=isinstance(error, TimeoutError)) from None
             raise
         with self._lock:
             now = time.monotonic()
@@ -119,7 +119,7 @@ class HostEndpoint(RpcEndpoint):
 
     def _open(self, timeout: float) -> ssl.SSLSocket:
         addresses = with_first(self._access.addresses, self._latest_address)
-        opened = visit(replace(self._access, addresses=addresses), timeout)
+        opened = greet_host(replace(self._access, addresses=addresses), timeout)
         if opened.reply.refusal is not None:
             opened.connection.close()
             raise NotAMemberError(opened.reply.refusal)
@@ -209,7 +209,7 @@ def _close_all(idle: deque[tuple[ssl.SSLSocket, float]]) -> None:
         connection.close()
 
 
-def describe(error: Exception) -> str:
+def describe_failure(error: Exception) -> str:
     """Say in a few words why a connection to the host has failed."""
     match error:
         case _WrongHostError():

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from hydra_node.chain import enums, frozen, rewards
+from hydra_node.chain import enums, frozen_abi, rewards
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.chain.wallet.keystore import Wallet
@@ -38,12 +38,12 @@ def describe(parameters: list[Any]) -> str:
 
 
 def contracts() -> Iterator[str]:
-    for title in frozen.FUNCTIONS:
+    for title in frozen_abi.FUNCTIONS:
         contract, _, name = title.partition(".")
         entry = artifacts.load(contract).function(name)
         yield f"function {title}{describe(entry['inputs'])} -> {describe(entry['outputs'])}"
     for contract in artifacts.names():
-        for kind, names in (("event", frozen.EVENTS), ("error", TOLERATED_ERRORS)):
+        for kind, names in (("event", frozen_abi.EVENTS), ("error", TOLERATED_ERRORS)):
             for entry in artifacts.load(contract).entries(kind):
                 if entry["name"] in names:
                     yield f"{kind} {contract}.{entry['name']}{describe(entry['inputs'])}"
@@ -78,4 +78,4 @@ def test_what_a_withdrawal_needs_has_not_changed() -> None:
 
 def test_no_frozen_function_can_spend_a_wallets_tokens() -> None:
     """The contracts of an older network are not verified."""
-    assert {each for each in frozen.FUNCTIONS if each.startswith("HydraToken.")} == {"HydraToken.balanceOf"}
+    assert {each for each in frozen_abi.FUNCTIONS if each.startswith("HydraToken.")} == {"HydraToken.balanceOf"}

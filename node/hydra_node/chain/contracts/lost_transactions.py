@@ -44,7 +44,7 @@ def resend_lost(sender: Sender, history: EventStore) -> None:
         history.refresh()
         for entry in sender.outbox.lost():
             outcome = "not sent again"
-            if means_the_same(entry, history):
+            if is_safe_to_resend(entry, history):
                 try:
                     resend(entry)
                     outcome = "sent again"
@@ -55,7 +55,7 @@ def resend_lost(sender: Sender, history: EventStore) -> None:
             log.info("%s", reason)
 
 
-def means_the_same(entry: OutboxEntry, history: EventStore) -> bool:
+def is_safe_to_resend(entry: OutboxEntry, history: EventStore) -> bool:
     """Return whether a lost call is a person's decision that has the same meaning on the restored chain."""
     title = entry.call.title
     number = int.from_bytes(entry.call.data[_FIRST_ARGUMENT])

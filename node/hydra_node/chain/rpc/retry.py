@@ -26,7 +26,7 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 
-class Outages:
+class RetryPolicy:
     """The retry policy of one connection. Thread-safe.
 
     Attributes:
