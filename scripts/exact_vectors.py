@@ -17,7 +17,7 @@ from hydra_node.compute.exact.builder import Builder, ValueKind, concat, element
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, codes_and_scales, encode, widen
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, stored_array, widen
 
 KINDS = {DType.FLOAT: ValueKind.FLOAT, DType.INT: ValueKind.INT}
 SPECIAL_FLOATS = [0.0, -0.0, 1.0, -1.0, 0.5, 1.5, -2.5, 1e-45, -1e-40, 1.2e-38, 3.4e38, -3.4e38, 87.5, -87.5, 88.5]
@@ -94,16 +94,15 @@ def compact_weights():
     size = math.prod(shape)
     weights: dict[Encoding, Frozen] = {}
     for encoding, infinity in ((Encoding.BFLOAT16, 0x7F80), (Encoding.FLOAT16, 0x7C00)):
-        codes = codes_and_scales(encode(random_floats(encoding, size), encoding))[0].view(np.uint16)
+        codes = stored_array(encode(random_floats(encoding, size), encoding)).view(np.uint16)
         codes[:6] = [0x8000, 0x0001, 0x8003, 0x007F, 0x03FF, infinity - 1]
         codes[-1] = infinity
-        weights[encoding] = CompactWeight.of_halves(encoding, codes.view(encoding.code_type).reshape(shape))
-    weights[Encoding.INT8] = encode(random_floats(Encoding.INT8, size).reshape(shape), Encoding.INT8)
+        weights[encoding] = CompactWeight(encoding, codes.view(encoding.code_type).reshape(shape))
     return weights
 
 
 def compact_case(builder):
-    """Products and lookups that read weights in 16 and 8 bits, in both layouts."""
+    """Products and lookups that read weights in 16 bits, in both layouts."""
     outputs = {}
     for encoding, weight in compact_weights().items():
         table = builder.input(encoding.value, ValueKind.FLOAT, weight.shape)

@@ -45,7 +45,7 @@ def fallbacks(caplog):
     return [text for name, level, text in caplog.record_tuples if name == devices.__name__ and level >= logging.WARNING]
 
 
-def layers(encoding=Encoding.INT8):
+def layers():
     """Return a graph whose results of 192 kB are alive together, its input and its frozen weights."""
     builder = Builder()
     values = builder.input("values", ValueKind.FLOAT, (1, 70, 130))
@@ -54,7 +54,7 @@ def layers(encoding=Encoding.INT8):
     graph = builder.finish({"result": sum(products[1:], products[0]), "sums": products[0].sum([2])})
     random = np.random.default_rng(0)
     arrays = {name: random.standard_normal(shape, np.float32) for name, (_, shape) in graph.inputs.items()}
-    return graph, {"values": arrays["values"]}, {"weight": encode(arrays["weight"], encoding)}
+    return graph, {"values": arrays["values"]}, {"weight": encode(arrays["weight"], Encoding.BFLOAT16)}
 
 
 def totals_after(runs, runner, graph, inputs):
@@ -97,8 +97,9 @@ def test_oclgrind_finds_no_race_and_no_stray_access(tmp_path):
 @pytest.mark.parametrize("group_items", [1, 20, 64])
 def test_small_limits_change_no_bit(monkeypatch, group_items):
     monkeypatch.setattr(planner, "_MIN_STRIP_PANELS", 1)
-    graph, inputs, frozen = layers(Encoding.BFLOAT16)
-    with limited(buffer_bytes=250_000, group_items=group_items):
+    monkeypatch.setattr("hydra_node.compute.exact.opencl.renderer._STRIP_BYTES", 125_000)
+    graph, inputs, frozen = layers()
+    with limited(group_items=group_items):
         small = executor(frozen, DEVICE)
     assert totals_after(2, small, graph, inputs) == totals_after(2, executor(frozen), graph, inputs)
 

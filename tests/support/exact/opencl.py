@@ -15,8 +15,8 @@ from hydra_node.compute.exact.backends import executor
 from tests.support.exact.random_graphs import random_graph
 
 DEVICE = "opencl:0"
-SMALL = {"buffer_bytes": 1 << 20, "local_bytes": 8192, "group_items": 64}
-"""Limits below those of any GPU, under which the arena of a small graph takes several buffers."""
+SMALL = {"local_bytes": 8192, "group_items": 64}
+"""Limits below those of any GPU."""
 
 
 def require_opencl():

@@ -7,7 +7,7 @@ import numpy as np
 
 from hydra_node.compute.exact import constants
 from hydra_node.compute.exact.graph import ELEMENTWISE, MAX_RANK, DType, Graph, Node, Operator, View, contiguous_strides
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, encode
+from hydra_node.compute.exact.weights import Encoding, encode
 
 LENGTHS = sorted({2**power + offset for power in range(1, 13) for offset in (-1, 0, 1)})
 EDGES = {
@@ -45,10 +45,7 @@ class _Generator:
         encoding = self.random.choice(list(Encoding))
         if array.dtype != np.float32 or encoding is Encoding.FLOAT32:
             return array
-        if encoding is not Encoding.INT8:
-            return encode(array, encoding)  # which rounds, and that does not matter here
-        codes = self.numbers.integers(-128, 128, array.shape, np.int8)
-        return CompactWeight(encoding, codes, self.values(DType.FLOAT, encoding.scale_count(array.size)))
+        return encode(array, encoding)  # which rounds, and that does not matter here
 
     def chain(self, _dtype):
         shape = self.shape(self.random.choice([0, 1, 2, 3, MAX_RANK]))

@@ -1,7 +1,7 @@
 """The files of a program's frozen tensors, and their mapping into memory.
 
-The tensors lie one after another in a stream of bytes, which is cut into files. Each consists of its scales, if it has
-any, and then its codes, and is padded with zeros to a multiple of ALIGNMENT. Names and shapes are in the manifest only.
+The tensors lie one after another in a stream of bytes, which is cut into files. Each tensor is padded with zeros to a
+multiple of ALIGNMENT. Names and shapes are in the manifest only.
 The stream therefore depends on nothing but the base model: jobs with other adapters, data or lengths share its blocks,
 and a machine downloads them once.
 """
@@ -17,7 +17,7 @@ import numpy as np
 
 from hydra_node.compute.engine.manifest import FROZEN_PREFIX, FrozenTensor
 from hydra_node.compute.exact.graph import Array, DType
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, stored_array
 from hydra_node.system.filesystem import folder_on_disk
 
 ALIGNMENT = 64
@@ -52,11 +52,9 @@ def write(folder: Path, entries: Sequence[FrozenTensor], tensors: Mapping[str, F
 
 
 def _parts(entry: FrozenTensor, tensor: Frozen) -> Iterator[Array]:
-    encoded = encode(tensor, entry.encoding)
-    arrays = (encoded.scales, encoded.codes) if isinstance(encoded, CompactWeight) else (encoded,)
-    for array in arrays:
-        yield array.reshape(-1).view(np.uint8)
-    yield np.zeros(_aligned(encoded.nbytes) - encoded.nbytes, np.uint8)
+    stored = stored_array(encode(tensor, entry.encoding))
+    yield stored.reshape(-1).view(np.uint8)
+    yield np.zeros(_aligned(stored.nbytes) - stored.nbytes, np.uint8)
 
 
 def map_stream(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> dict[str, Frozen]:
@@ -97,9 +95,8 @@ def map_stream(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> di
 def _view(stream: mmap.mmap, offset: int, entry: FrozenTensor) -> Frozen:
     if entry.encoding is Encoding.FLOAT32:
         return np.frombuffer(stream, entry.dtype.value, entry.size, offset).reshape(entry.shape)
-    scales = np.frombuffer(stream, np.float32, entry.encoding.scale_count(entry.size), offset)
-    codes = np.frombuffer(stream, entry.encoding.code_type, entry.size, offset + scales.nbytes)
-    return CompactWeight(entry.encoding, codes.reshape(entry.shape), scales)
+    codes = np.frombuffer(stream, entry.encoding.code_type, entry.size, offset)
+    return CompactWeight(entry.encoding, codes.reshape(entry.shape))
 
 
 def _aligned(size: int) -> int:

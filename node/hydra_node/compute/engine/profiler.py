@@ -58,7 +58,7 @@ def batch_bytes(samples: int, sample_bytes: int) -> int:
 def executor_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], cache_weights: bool) -> int:
     """Return the memory of parsed graphs and of the executor that runs them, given each frozen input's encoding."""
     parsed = NODE_BYTES * sum(len(graph.nodes) for graph in graphs)
-    return parsed + memory_bytes(graphs, encodings.keys(), encodings, cache_weights=cache_weights)
+    return parsed + memory_bytes(graphs, encodings, cache_weights=cache_weights)
 
 
 def working_bytes(program: Program) -> int:

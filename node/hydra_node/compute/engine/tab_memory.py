@@ -50,7 +50,7 @@ def tab_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], *, cac
     """Estimate a tab's resident memory, given each bucket's gradient graph and each frozen input's encoding."""
     inputs = sum(encodings.get(name, Encoding.FLOAT32).nbytes(size) for name, size in input_sizes(graphs).items())
     result = 4 * sum(view.size for view in graphs[0].outputs.values())
-    machine = memory_bytes(graphs, encodings.keys(), encodings, cache_weights=cache_weights)
+    machine = memory_bytes(graphs, encodings, cache_weights=cache_weights)
     return _PAGE_BYTES + inputs + (1 + _MESSAGE_COPIES) * result + machine
 
 

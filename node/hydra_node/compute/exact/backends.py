@@ -1,6 +1,6 @@
 """Create the executor for a device, and count the memory that it needs."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from hydra_node.compute.exact.execution import CPU, REFERENCE, Executor
 from hydra_node.compute.exact.graph import Graph
@@ -36,24 +36,17 @@ def executor(
     return OpenCLExecutor.on(device, frozen)
 
 
-def memory_bytes(
-    graphs: Iterable[Graph],
-    frozen_names: Collection[str],
-    encodings: Mapping[str, Encoding] | None = None,
-    *,
-    cache_weights: bool = True,
-) -> int:
+def memory_bytes(graphs: Iterable[Graph], encodings: Mapping[str, Encoding], *, cache_weights: bool = True) -> int:
     """Count, without running anything, what a CPU executor allocates for `graphs` besides inputs and totals.
 
     Args:
         graphs: The graphs that one executor runs.
-        frozen_names: The names of the executor's frozen inputs.
-        encodings: The encoding of each frozen input. The default is 32 bits.
+        encodings: The encoding of each frozen input.
         cache_weights: Whether the executor keeps frozen operands in quantized form.
     """
     from hydra_node.compute.exact.fused import planner
 
-    plans = [planner.plan(graph, frozen_names, encodings, cache_weights=cache_weights) for graph in graphs]
+    plans = [planner.plan(graph, encodings, cache_weights=cache_weights) for graph in graphs]
     derived = {slot for plan in plans for slot in plan.slots if isinstance(slot, planner.DerivedWeight)}
     arena = max((plan.arena_bytes for plan in plans), default=0)
     code = sum(plan.code.nbytes for plan in plans)

@@ -74,7 +74,7 @@ def to_frozen(tensor: Tensor) -> Frozen:
     encoding = _HALF_ENCODINGS[tensor.dtype]
     with no_dispatch():
         bits = tensor.detach().cpu().view(torch.int16).numpy()
-    return CompactWeight.of_halves(encoding, np.require(bits, requirements=_LAYOUT).view(encoding.code_type))
+    return CompactWeight(encoding, np.require(bits, requirements=_LAYOUT).view(encoding.code_type))
 
 
 @functools.lru_cache(maxsize=256)  # every layer repeats the same few

@@ -10,11 +10,11 @@ import msgspec
 import numpy as np
 
 from hydra_node.compute.exact.fused import planner
+from hydra_node.compute.exact.fused.bytecode import SCRATCH_BYTES
 from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
-from hydra_node.compute.exact.fused.planner import Input, PackedWeight, Scales, Slot, Total, WidenedWeight
-from hydra_node.compute.exact.fused.words import SCRATCH_BYTES
+from hydra_node.compute.exact.fused.planner import Input, PackedWeight, Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.weights import CompactWeight, Frozen, compact_encodings, encoding_of, widen
+from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, stored_array, widen
 
 MODULE_BYTES = 1 << 16
 """The bytes at the start of the memory that are reserved for the WebAssembly module itself."""
@@ -110,8 +110,8 @@ class Image:
             totals: The address to which each output is added.
             cache_weights: Whether to keep frozen operands in quantized form, which takes memory and saves time.
         """
-        encodings = compact_encodings(frozen)
-        plans = [planner.plan(graph, frozen, encodings, cache_weights=cache_weights) for graph in graphs]
+        encodings = encodings_of(frozen)
+        plans = [planner.plan(graph, encodings, cache_weights=cache_weights) for graph in graphs]
         slots = list(dict.fromkeys(slot for plan in plans for slot in plan.slots))
         packed = [slot for slot in slots if isinstance(slot, PackedWeight)]
 
@@ -131,7 +131,7 @@ class Image:
             )
 
         for weight in packed:
-            buffers = [addresses[Input(weight.name)], addresses[Scales(weight.name)], addresses[weight]]
+            buffers = [addresses[Input(weight.name)], addresses[weight]]
             self.setup.append(put_routine(weight.code(encoding_of(frozen[weight.name])), 1, buffers))
         routines = []
         for plan in plans:
@@ -157,10 +157,6 @@ def _weight_arrays(slots: Sequence[Slot], frozen: Mapping[str, Frozen]) -> dict[
         weight = frozen[slot.name]
         if isinstance(slot, WidenedWeight):
             arrays[slot] = widen(weight)
-        elif isinstance(weight, CompactWeight):
-            arrays[Input(slot.name)] = weight.codes
-            arrays[Scales(slot.name)] = weight.scales
         else:
-            arrays[Input(slot.name)] = weight
-            arrays[Scales(slot.name)] = np.empty(0, np.float32)
+            arrays[Input(slot.name)] = stored_array(weight)
     return arrays

@@ -275,8 +275,8 @@ def test_rejects_frozen_files_of_another_size(change: dict[str, bytes | None]) -
         ({"name": "other"}, r"state/0\.weight"),
         ({"name": "state/1.bias"}, "also a frozen tensor"),
         ({"name": "key"}, "also a frozen tensor"),
-        ({"dtype": "int32", "encoding": "int8"}, "cannot be stored"),
-        ({"encoding": "int8"}, "frozen tensors take"),
+        ({"dtype": "int32", "encoding": "float16"}, "cannot be stored"),
+        ({"encoding": "float16"}, "frozen tensors take"),
     ],
 )
 def test_rejects_frozen_tensors_that_do_not_match_the_graphs(change: dict[str, Any], message: str) -> None:

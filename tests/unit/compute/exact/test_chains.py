@@ -53,7 +53,7 @@ def test_rows_of_any_length_with_broadcast_and_sliced_operands(compiled, shape):
 def test_a_browser_gets_no_address_of_a_compiled_chain():
     builder = Builder()
     graph = builder.finish({"result": builder.input("values", ValueKind.FLOAT, (40,)) * 3})
-    plan = planner.plan(graph, ())
+    plan = planner.plan(graph, {})
     before = plan.code.tolist()
     executor({}).run(graph, {"values": np.ones(40, np.float32)})
     assert plan.portable_code().tolist() == before != plan.code.tolist()

@@ -71,23 +71,22 @@ def test_kernels_depend_on_neither_names_nor_numbers_nor_depth():
         values = builder.input(name, ValueKind.FLOAT, (1, width, width))
         for _ in range(layers):
             values = matmul(values, values) * factor + 1
-        schedule = render(builder.finish({name: values}), {}, side=8, segment_bytes=1 << 30)
+        schedule = render(builder.finish({name: values}), {}, side=8)
         return {launch.kernel for launch in schedule.launches}
 
     assert kernels("*/ } kernel void evil() {", 1234.5, 77, layers=9) == kernels("x", 2, 5, layers=1)
 
 
-def test_no_result_straddles_two_buffers_or_overlaps_another():
-    segment = 4096
-    arena, alive = Arena(segment), {}
+def test_no_result_overlaps_another():
+    arena, alive = Arena(), {}
     random = np.random.default_rng(0)
-    for size in random.choice([1, 64, 700, 2000, segment - 64], 400).tolist():
+    for size in random.choice([1, 64, 700, 2000, 4032], 400).tolist():
         start = arena.allocate(size)
-        assert start // segment == (start + size - 1) // segment and start + size <= arena.size
+        assert start + size <= arena.size
         assert all(start >= end or other >= start + size for other, end in alive.items())
         alive[start] = start + size
         if len(alive) > 8:
             freed = int(random.choice(list(alive)))
             arena.free(freed)
             del alive[freed]
-    assert arena.size <= 9 * segment
+    assert arena.size <= 9 * 4096

@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.backends import executor, memory_bytes
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
-from hydra_node.compute.exact.fused.words import SCRATCH_BYTES
+from hydra_node.compute.exact.fused.bytecode import SCRATCH_BYTES
 from hydra_node.compute.exact.graph import MAX_BYTES, Graph, InvalidGraphError, Operator
+from hydra_node.compute.exact.weights import encodings_of
 from hydra_node.errors import HydraError
 from tests.support.exact.comparison import run_everywhere
 
@@ -88,7 +89,7 @@ def test_a_small_graph_cannot_hide_a_large_cost():
     graph = builder.finish({"result": matmul(ones, ones).sum([1, 2])})
     assert len(graph.to_bytes()) < 1000
     assert graph.operations >= 40_000**3
-    assert memory_bytes([graph], ()) >= 4 * 40_000**2
+    assert memory_bytes([graph], {}) >= 4 * 40_000**2
 
 
 def test_a_run_allocates_what_was_counted():
@@ -99,7 +100,7 @@ def test_a_run_allocates_what_was_counted():
         values = matmul(values, weight).apply(Operator.SIN)
     graph = builder.finish({"result": values.sum([1, 2])})
     frozen, inputs = {"weight": np.ones((1, 512, 512), np.float32)}, {"values": np.ones((1, 2048, 512), np.float32)}
-    counted = memory_bytes([graph], frozen)
+    counted = memory_bytes([graph], encodings_of(frozen))
     assert counted < 4 * inputs["values"].nbytes, "the layers reuse each other's memory"
 
     self_test.check()

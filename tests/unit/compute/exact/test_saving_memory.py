@@ -44,7 +44,7 @@ def test_recomputation_changes_no_bit_and_keeps_few_activations(layers):
     forward = tracing.trace_forward(module, lambda *both: {"loss": square(*both)}, batch).graph
     assert recomputed.operations <= kept.operations + forward.operations
     if layers > 1:
-        assert memory_bytes([recomputed], ()) < memory_bytes([kept], ()) / 2.5
+        assert memory_bytes([recomputed], {}) < memory_bytes([kept], {}) / 2.5
 
 
 class Attention(nn.Module):
@@ -109,7 +109,7 @@ def test_masked_scores_are_not_computed():
 
 
 def test_long_attention_never_holds_all_scores():
-    assert memory_bytes([trace("none", 4096)], ()) < 4 * 4 * 4096**2 / 3
+    assert memory_bytes([trace("none", 4096)], {}) < 4 * 4 * 4096**2 / 3
 
 
 def test_a_long_run_can_be_canceled_and_otherwise_gives_the_same_bits(monkeypatch):

@@ -1,4 +1,4 @@
-"""Weights in 16 or 8 bits give the bits of the float32 that they stand for, without being held as float32."""
+"""Weights in 16 bits give the bits of the float32 that they stand for, without being held as float32."""
 
 import tracemalloc
 
@@ -13,7 +13,7 @@ from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, encode, lossless_encoding, widen
 from hydra_node.errors import HydraError
 
-COMPACT = [Encoding.BFLOAT16, Encoding.FLOAT16, Encoding.INT8]
+COMPACT = [Encoding.BFLOAT16, Encoding.FLOAT16]
 
 
 def normal(*shape):
@@ -28,7 +28,7 @@ def test_every_code_of_16_bits_means_what_it_means_in_torch(encoding, dtype, wid
     builder = Builder()
     table = builder.input("table", ValueKind.FLOAT, codes.shape)
     graph = builder.finish({"result": gather(table, builder.range(len(codes)))})
-    weight = CompactWeight.of_halves(encoding, codes.view(encoding.code_type))
+    weight = CompactWeight(encoding, codes.view(encoding.code_type))
     np.testing.assert_array_equal(widen(weight), expected)
     np.testing.assert_array_equal(executor({"table": weight}).run(graph, {})["result"], expected)
 
@@ -64,8 +64,8 @@ def test_a_large_weight_is_never_held_in_another_form():
     graph = builder.finish(
         {"result": matmul(matmul(builder.constant(1.0).expand((1, 1, 2048)), weight), weight.move(1, 2))}
     )
-    frozen = {"weight": CompactWeight.of_halves(Encoding.BFLOAT16, np.zeros((1, 8192, 2048), np.uint16))}
-    counted = memory_bytes([graph], frozen, {"weight": Encoding.BFLOAT16}, cache_weights=False)
+    frozen = {"weight": CompactWeight(Encoding.BFLOAT16, np.zeros((1, 8192, 2048), np.uint16))}
+    counted = memory_bytes([graph], {"weight": Encoding.BFLOAT16}, cache_weights=False)
     assert counted < frozen["weight"].nbytes / 6
 
     executor(frozen, cache_weights=False).run(graph, {})  # loads the kernels
@@ -86,28 +86,7 @@ def test_16_bits_are_chosen_only_if_they_lose_nothing():
         assert lossless_encoding(published) is Encoding.FLOAT32
 
 
-def test_8_bits_round_each_block_by_its_own_scale():
-    values = normal(1031, 1021)
-    values[0, :64] = 0
-    values[0, 64] = 1e6
-    restored = widen(encode(values, Encoding.INT8))
-    assert not restored[0, :64].any()
-    assert np.abs(restored - values).ravel()[128:].max() < np.abs(values.ravel()[128:]).max() / 253
-
-
-def test_8_bits_refuse_what_they_cannot_hold():
-    with pytest.raises(HydraError, match="infinite or NaN"):
-        encode(np.array([[1, np.inf]], np.float32), Encoding.INT8)
-
-
-@pytest.mark.parametrize(
-    ("codes", "scales"),
-    [
-        (np.zeros(65, np.int8), np.zeros(1, np.float32)),
-        (np.zeros(64, np.uint16), np.zeros(1, np.float32)),
-        (np.zeros(128, np.int8)[::2], np.zeros(1, np.float32)),
-    ],
-)
-def test_arrays_that_the_kernels_would_misread_are_refused(codes, scales):
+@pytest.mark.parametrize("codes", [np.zeros(64, np.int8), np.zeros(64, np.float16), np.zeros(128, np.uint16)[::2]])
+def test_arrays_that_the_kernels_would_misread_are_refused(codes):
     with pytest.raises(HydraError, match="do not match"):
-        CompactWeight(Encoding.INT8, codes, scales)
+        CompactWeight(Encoding.BFLOAT16, codes)

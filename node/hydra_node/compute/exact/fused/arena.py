@@ -4,41 +4,26 @@ import bisect
 
 from hydra_node.compute.exact.fused.instructions import VECTOR_BYTES
 
-UNLIMITED = 1 << 128  # more than any graph can ask for
-
 
 class Arena:
     """Hands out the smallest gap that fits, and merges gaps that touch.
-
-    Nothing that it hands out crosses a multiple of `segment_bytes`, which must be a whole number of vectors.
 
     Attributes:
         size: The bytes that the buffer needs so far.
     """
 
-    def __init__(self, segment_bytes: int) -> None:
+    def __init__(self) -> None:
         self.size = 0
-        self._segment_bytes = segment_bytes
-        # The last vector of a segment is never used, so that gaps of two segments never touch.
-        self._capacity = segment_bytes - VECTOR_BYTES
         self._allocated: dict[int, int] = {}
         self._gaps: list[tuple[int, int]] = []  # (size, start), sorted
         self._end_of: dict[int, int] = {}
         self._start_of: dict[int, int] = {}
 
     def allocate(self, size: int) -> int:
-        """Return the offset of `size` bytes. They are rounded up to whole vectors, which kernels may overwrite.
-
-        Raises:
-            MemoryError: They do not fit in a segment.
-        """
+        """Return the offset of `size` bytes. They are rounded up to whole vectors, which kernels may overwrite."""
         size = -(-size // VECTOR_BYTES) * VECTOR_BYTES
         best = bisect.bisect_left(self._gaps, (size, 0))
         start = self._gaps[best][1] if best < len(self._gaps) else self._start_of.get(self.size, self.size)
-        if start % self._segment_bytes + size > self._capacity:
-            if size > self._capacity:
-                raise MemoryError(f"a result has {size:,} bytes, and a buffer holds at most {self._capacity:,}")
-            start = self._next_segment()
         end = self._close_gap(start) if start in self._end_of else start
         if start + size < end:
             self._open_gap(start + size, end)
@@ -55,14 +40,6 @@ class Arena:
             start = self._start_of[start]
             self._close_gap(start)
         self._open_gap(start, end)
-
-    def _next_segment(self) -> int:
-        """Make the rest of the last segment a gap, and return the start of a new one."""
-        used = self.size % self._segment_bytes
-        if used < self._capacity:
-            self._allocated[self.size] = self._capacity - used
-            self.free(self.size)
-        return self.size - used + self._segment_bytes
 
     def _open_gap(self, start: int, end: int) -> None:
         bisect.insort(self._gaps, (end - start, start))

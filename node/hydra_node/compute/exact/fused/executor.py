@@ -18,13 +18,13 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 
 from hydra_node.compute.exact.execution import CPU, Executor, GraphRun, cancellation_check
-from hydra_node.compute.exact.fused import jit, machine, planner, words
-from hydra_node.compute.exact.fused.chains import Chain
+from hydra_node.compute.exact.fused import bytecode, jit, machine, planner
+from hydra_node.compute.exact.fused.bytecode import Chain
 from hydra_node.compute.exact.fused.compiling import turn_to_compile
 from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
-from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Scales, Slot, Total
+from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.weights import Frozen, codes_and_scales, compact_encodings, encoding_of, widen
+from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, stored_array, widen
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 OPERATIONS_PER_PART = 1 << 35  # about a second. Compiled code notices neither Ctrl-C nor a canceled step.
@@ -103,7 +103,7 @@ class FusedExecutor(Executor):
             _run(code, count, buffers, threads)
 
     def _plan(self, graph: Graph) -> planner.ExecutionPlan:
-        return planner.plan(graph, self._frozen, compact_encodings(self._frozen), cache_weights=self._cache_weights)
+        return planner.plan(graph, encodings_of(self._frozen), cache_weights=self._cache_weights)
 
     def _reserve(self, arena_bytes: int) -> None:
         if len(self._arena) < arena_bytes:
@@ -121,9 +121,7 @@ class FusedExecutor(Executor):
     def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Array:
         match slot:
             case Input():
-                return codes_and_scales(arrays[slot.name])[0]
-            case Scales():
-                return codes_and_scales(arrays[slot.name])[1]
+                return stored_array(arrays[slot.name])
             case Total():
                 return totals[slot.name]
         if slot not in self._derived:
@@ -146,7 +144,7 @@ def _parts(plan: planner.ExecutionPlan, count: int) -> Iterator[Array]:
 
 def _pack(slot: PackedWeight, weight: Frozen) -> Array:
     packed = _allocate(slot.nbytes)
-    _run(slot.code(encoding_of(weight)), 1, [*codes_and_scales(weight), packed], threads=1)
+    _run(slot.code(encoding_of(weight)), 1, [stored_array(weight), packed], threads=1)
     return packed
 
 
@@ -172,7 +170,7 @@ def _run(code: Array, instructions: int, buffers: Sequence[Array], threads: int)
     def take_part() -> None:
         # Each thread refers to `buffers` itself, so that they outlive it even if the caller is interrupted.
         slots = np.array([buffer.ctypes.data for buffer in buffers], np.int64)
-        scratch = _allocate(words.SCRATCH_BYTES)
+        scratch = _allocate(bytecode.SCRATCH_BYTES)
         machine.run(code, slots, counters.ctypes.data, scratch.ctypes.data, np.zeros((REGISTERS, 2), np.int64))
 
     helpers = [threading.Thread(target=take_part, name="exact") for _ in range(threads - 1)]

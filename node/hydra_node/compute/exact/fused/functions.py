@@ -19,7 +19,6 @@ from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
 MIN_PEAK_BITS = int(np.float32(c.MIN_PEAK).view(np.int32))
 _INFINITY_BITS = 0x7F800000
 _ROUNDER = 1.5 * (1 << 23)  # adding it rounds a small float to an integer, which the low bits of the sum then hold
-_ROUNDER_BITS = int(np.float32(_ROUNDER).view(np.int32))
 
 ExactFunction = Literal["sqrt", "floor", "rint"]
 """The functions that IEEE 754 defines to the last bit. LLVM and OpenCL use these names."""
@@ -267,11 +266,6 @@ def from_float16(codes: E) -> E:
     finite = ((magnitude << 13).as_float() * 2.0**112).as_int()
     bits = (magnitude >= 0x7C00).select((magnitude << 13) | _INFINITY_BITS, finite)
     return (bits | ((codes & 0x8000) << 16)).as_float()
-
-
-def from_int8(codes: E) -> E:
-    """Convert codes exactly, like `to_float`, which LLVM would apply to one byte at a time in WebAssembly."""
-    return (codes + _ROUNDER_BITS).as_float() - _ROUNDER
 
 
 def scale_of(peak_bits: E) -> E:

@@ -41,7 +41,7 @@ CANONICALIZE = len(OPERATIONS)
 """The opcode that gives every NaN the same bits."""
 
 ENCODINGS = list(Encoding)
-"""The encoding for each value of `Storage.encoding`."""
+"""The encoding for each value of `Elements.encoding`."""
 PLAIN = ENCODINGS.index(Encoding.FLOAT32)
 """That value for elements of 32 bits, of either type."""
 
@@ -53,13 +53,6 @@ class Place(NamedTuple):
     offset: int
 
 
-class Storage(NamedTuple):
-    """How elements are stored: an index into ENCODINGS, and the slot of the scales."""
-
-    encoding: int = PLAIN
-    scales: int = NOWHERE
-
-
 class Elements(Struct, frozen=True):
     """An operand in memory.
 
@@ -67,12 +60,12 @@ class Elements(Struct, frozen=True):
         place: Where its first element is. For a compact weight, that is the slot of the codes, and the offset that the
             element would have in float32.
         view: Its shape, and its strides in elements. The view's own node and offset have no meaning here.
-        storage: Only `Pack` and `Gather` can read anything but the default.
+        encoding: An index into ENCODINGS. Only `Pack` and `Gather` can read anything but PLAIN.
     """
 
     place: Place
     view: View
-    storage: Storage = Storage()
+    encoding: int = PLAIN
 
 
 class Load(Struct, frozen=True):

@@ -4,7 +4,6 @@ All arguments are addresses or counts. A stage is a buffer that holds a block of
 column `k` of 16 rows, so that sums and maxima along a row need no operation across lanes.
 """
 
-import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -14,7 +13,6 @@ from hydra_node.compute.exact.fused.functions import (
     evaluate,
     from_bfloat16,
     from_float16,
-    from_int8,
     gain_of,
     maximum,
     minimum,
@@ -35,7 +33,6 @@ from hydra_node.compute.exact.fused.instructions import (
 )
 from hydra_node.compute.exact.fused.simd import (
     AVX512,
-    BYTES,
     FLOATS,
     FOUR_INTS,
     INTS,
@@ -53,11 +50,10 @@ from hydra_node.compute.exact.fused.simd import (
     target_has,
 )
 from hydra_node.compute.exact.graph import DType, Operator
-from hydra_node.compute.exact.weights import SCALE_BLOCK, Encoding
+from hydra_node.compute.exact.weights import Encoding
 
 _COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
 _WIDE_TILE_ROWS = 4
-_SCALE_SHIFT = int(math.log2(SCALE_BLOCK))
 
 
 def _evaluate(opcode: int, addresses: Sequence[Register], position: Register) -> Register:
@@ -103,47 +99,26 @@ def fill_vectors(target: Register, source: Register, count: Register) -> None:
         (target + index * VECTOR_BYTES).store(repeated)
 
 
-def _widen(encoding: Encoding, codes: Register, scales: Register, first: Register, lanes: int) -> Register:
-    """Return the elements of a compact weight from `first` on. With one lane, nothing after that element is read."""
-    is_int8 = encoding is Encoding.INT8
-    vector, extension = (BYTES, "sext") if is_int8 else (SHORTS, "zext")
-    address = codes + first * encoding.code_type.itemsize
-    if lanes == LANES:
-        numbers = address.load(vector).convert(extension, INTS)
-    else:
-        numbers = address.load(vector.element).convert(extension, INTS.element).broadcast()
-    if encoding is Encoding.BFLOAT16:
-        return from_bfloat16(numbers)
-    if encoding is Encoding.FLOAT16:
-        return from_float16(numbers)
-    # The lanes may reach into the next block, which has another scale.
-    first_scale = (scales + (first >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
-    last_scale = (scales + ((first + (lanes - 1)) >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
-    positions = (first & (SCALE_BLOCK - 1)).broadcast() + first.constant(list(range(LANES)), INTS)
-    return from_int8(numbers) * (positions < SCALE_BLOCK).select(first_scale, last_scale)
+def _widen(encoding: Encoding, codes: Register) -> Register:
+    """Return the float32 values of a vector of 16-bit codes, each of which is in the low half of its lane."""
+    return from_bfloat16(codes) if encoding is Encoding.BFLOAT16 else from_float16(codes)
 
 
 @kernel
-def widen_vectors(
-    target: Register,
-    encoding: Register,
-    codes: Register,
-    scales: Register,
-    first: Register,
-    step: Register,
-    count: Register,
-) -> None:
-    """Write `count` vectors of a compact weight as float32. They start at the element `first`, and lie `step` apart."""
+def widen_vectors(target: Register, encoding: Register, source: Register, step: Register, count: Register) -> None:
+    """Convert `count` vectors of 16-bit codes, which lie `step` bytes apart, to consecutive vectors of float32."""
     for case in switch(encoding, _COMPACT):
         with loop(count) as index:
-            (target + index * VECTOR_BYTES).store(_widen(ENCODINGS[case], codes, scales, first + index * step, LANES))
+            codes = (source + index * step).load(SHORTS).convert("zext", INTS)
+            (target + index * VECTOR_BYTES).store(_widen(ENCODINGS[case], codes))
 
 
 @kernel
-def widen_element(target: Register, encoding: Register, codes: Register, scales: Register, element: Register) -> None:
-    """Write one element of a compact weight as float32."""
+def widen_element(target: Register, encoding: Register, source: Register) -> None:
+    """Convert one 16-bit code to float32, without reading any memory after that code."""
+    codes = source.load(SHORTS.element).convert("zext", INTS.element).broadcast()
     for case in switch(encoding, _COMPACT):
-        target.store(_widen(ENCODINGS[case], codes, scales, element, lanes=1).first_lane())
+        target.store(_widen(ENCODINGS[case], codes).first_lane())
 
 
 @kernel

@@ -1,4 +1,4 @@
-"""Run a plan in compiled code. See `words` for its format.
+"""Run a plan in compiled code. See `bytecode` for its format.
 
 Every element of a result is computed by one unit of work, from start to finish. Which thread takes that unit therefore
 cannot change a bit. Nothing here checks bounds: the planner derives all addresses from a checked graph.
@@ -14,6 +14,15 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused import kernels
+from hydra_node.compute.exact.fused.bytecode import (
+    CHUNK,
+    ELEMENTS_PER_CLAIM,
+    FIRST_STEP,
+    HEADER,
+    REGISTER_BYTES,
+    Kind,
+    MapStep,
+)
 from hydra_node.compute.exact.fused.instructions import (
     LANES,
     NOWHERE,
@@ -30,15 +39,6 @@ from hydra_node.compute.exact.fused.simd import (
     read_atomically,
     words_at,
     yield_processor,
-)
-from hydra_node.compute.exact.fused.words import (
-    CHUNK,
-    ELEMENTS_PER_CLAIM,
-    FIRST_STEP,
-    HEADER,
-    REGISTER_BYTES,
-    Kind,
-    MapStep,
 )
 
 Words = NDArray[Any]
@@ -201,14 +201,14 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
 
 
 @_compiled
-def _widen(target: int, encoding: int, codes: int, scales: int, first: int, stride: int, count: int) -> None:
+def _widen(target: int, encoding: int, codes: int, stride: int, count: int) -> None:
     """Like `_copy`, from a compact weight to a contiguous buffer."""
     done = 0
     if stride == 1:
-        kernels.widen_vectors(target, encoding, codes, scales, first, LANES, count // LANES)
+        kernels.widen_vectors(target, encoding, codes, 2 * LANES, count // LANES)
         done = count // LANES * LANES
     for index in range(done, count):
-        kernels.widen_element(target + 4 * index, encoding, codes, scales, first + index * stride)
+        kernels.widen_element(target + 4 * index, encoding, codes + 2 * index * stride)
 
 
 @_compiled
@@ -221,14 +221,14 @@ def _stage(stage: int, matrix: Words, slots: Words, batch: int, panel: int, bloc
     source = slots[matrix[0]] + 4 * first
     is_column_major = row_stride == 1 and rows == LANES
     if encoding != PLAIN:
-        codes, scales = slots[matrix[0]], slots[matrix[11]]
+        codes = slots[matrix[0]] + 2 * first
         if is_column_major:
-            kernels.widen_vectors(stage, encoding, codes, scales, first, stride, columns)
+            kernels.widen_vectors(stage, encoding, codes, 2 * stride, columns)
             return int(columns)
         # Widen the rows into the scratch space after the stage, and go on as if they had been float32.
         source = stage + 2 * BLOCK * VECTOR_BYTES
         for row in range(rows):
-            _widen(source + 4 * row * BLOCK, encoding, codes, scales, first + row * row_stride, stride, columns)
+            _widen(source + 4 * row * BLOCK, encoding, codes + 2 * row * row_stride, stride, columns)
         row_stride, stride = BLOCK, 1
     done = 0
     if is_column_major:
@@ -319,7 +319,7 @@ def _gather(words: Words, slots: Words, unit: int, scratch: int) -> None:
     elif encoding == PLAIN:
         _copy(target, 1, _place(words, 0, slots) + 4 * row * row_stride, stride, width)
     else:
-        _widen(target, encoding, slots[words[0]], slots[words[13]], words[1] // 4 + row * row_stride, stride, width)
+        _widen(target, encoding, slots[words[0]] + 2 * (words[1] // 4 + row * row_stride), stride, width)
 
 
 @_compiled

@@ -5,22 +5,22 @@ intermediate results never leave the cache. An operand of several matrix product
 once for all runs. And all other results share one arena, so that a run allocates nothing.
 
 Where memory is short, frozen weights are not kept in quantized form. Each product then quantizes its weight again, a
-strip of rows at a time, straight from the 16 or 8 bits in which it is stored.
+strip of rows at a time, straight from the 16 bits in which it is stored.
 """
 
 import weakref
 from array import array
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
 
-from hydra_node.compute.exact.fused import words
-from hydra_node.compute.exact.fused.arena import UNLIMITED, Arena
-from hydra_node.compute.exact.fused.chains import Chain, find_loop_nest
+from hydra_node.compute.exact.fused import bytecode
+from hydra_node.compute.exact.fused.arena import Arena
+from hydra_node.compute.exact.fused.bytecode import Chain, find_loop_nest
 from hydra_node.compute.exact.fused.instructions import (
     ARENA,
     CANONICALIZE,
@@ -29,6 +29,7 @@ from hydra_node.compute.exact.fused.instructions import (
     LITERALS,
     MAX_FUSED,
     OPCODES,
+    PLAIN,
     REGISTERS,
     Compute,
     Elements,
@@ -42,7 +43,6 @@ from hydra_node.compute.exact.fused.instructions import (
     Reduce,
     ScatterAdd,
     Step,
-    Storage,
     Store,
     packed_bytes,
 )
@@ -57,13 +57,6 @@ _MIN_STRIP_PANELS = 16  # a narrower strip of a transposed weight would use only
 @dataclass(frozen=True)
 class Input:
     """The slot of an array that the graph reads, or of the codes of a compact weight."""
-
-    name: str
-
-
-@dataclass(frozen=True)
-class Scales:
-    """The slot of the scales of a compact weight."""
 
     name: str
 
@@ -89,10 +82,9 @@ class PackedWeight:
         return packed_bytes(self.view)
 
     def code(self, encoding: Encoding) -> Array:
-        """Return the one instruction that fills the slot. Its own slots are the codes, the scales and the result."""
-        storage = Storage(ENCODINGS.index(encoding), scales=1)
-        matrix = Elements(Place(0, 4 * self.view.offset), self.view, storage)
-        return np.array(words.encode(Pack(matrix, Place(2, 0))), np.int64)
+        """Return the one instruction that fills the slot. Its own slots are the stored weight and the result."""
+        matrix = Elements(Place(0, 4 * self.view.offset), self.view, ENCODINGS.index(encoding))
+        return np.array(bytecode.encode(Pack(matrix, Place(1, 0))), np.int64)
 
 
 @dataclass(frozen=True)
@@ -105,7 +97,7 @@ class WidenedWeight:
 
 DerivedWeight = PackedWeight | WidenedWeight
 """A slot that an executor fills once, and keeps for all runs."""
-Slot = Input | Scales | Total | DerivedWeight
+Slot = Input | Total | DerivedWeight
 
 
 class Target(NamedTuple):
@@ -114,12 +106,10 @@ class Target(NamedTuple):
     Attributes:
         cache_weights: Whether the frozen operands of products have slots in packed form.
         strip_bytes: Otherwise, about how much of one is packed at a time.
-        segment_bytes: No result in the arena crosses a multiple of this, so that it may consist of several buffers.
     """
 
     cache_weights: bool
     strip_bytes: int
-    segment_bytes: int = UNLIMITED
 
 
 @dataclass(frozen=True)
@@ -142,7 +132,7 @@ class ExecutionPlan(Layout):
     """The instructions of one graph for the machine, and their memory.
 
     Attributes:
-        code: The instructions as int64 `words`, which take a fraction of the memory of their objects.
+        code: The instructions as int64 `bytecode`, which take a fraction of the memory of their objects.
         instructions: Their number.
         chains: The elementwise chains that are worth compiling, those with the most work first. Each has the indices
             in `code` at which an executor puts the address of its compiled function.
@@ -160,27 +150,13 @@ class ExecutionPlan(Layout):
         return code
 
 
-class _Weights(NamedTuple):
-    """All that a plan depends on besides its graph: the encoding of each frozen input, and whether they are cached."""
-
-    encodings: frozenset[tuple[str, Encoding]]
-    are_cached: bool
+_plans: weakref.WeakKeyDictionary[Graph, dict[Hashable, ExecutionPlan]] = weakref.WeakKeyDictionary()
 
 
-_plans: weakref.WeakKeyDictionary[Graph, dict[_Weights, ExecutionPlan]] = weakref.WeakKeyDictionary()
-
-
-def plan(
-    graph: Graph,
-    frozen_names: Collection[str],
-    encodings: Mapping[str, Encoding] | None = None,
-    *,
-    cache_weights: bool = True,
-) -> ExecutionPlan:
+def plan(graph: Graph, encodings: Mapping[str, Encoding], *, cache_weights: bool = True) -> ExecutionPlan:
     """Return a graph's plan for a CPU, which is cached while the graph exists. See `backends.memory_bytes`."""
-    encodings = encodings or {}
-    frozen = {name: encodings.get(name, Encoding.FLOAT32) for name in graph.inputs if name in frozen_names}
-    key = _Weights(frozenset(frozen.items()), cache_weights)
+    frozen = {name: encodings[name] for name in graph.inputs if name in encodings}
+    key = (frozenset(frozen.items()), cache_weights)
     known = _plans.setdefault(graph, {})
     if key not in known:
         known[key] = _encoded_plan(graph, frozen, Target(cache_weights, _STRIP_BYTES))
@@ -197,9 +173,6 @@ def translate(
         frozen: The encoding of each input that never changes.
         target: The limits of the device.
         emit: Renders one instruction for the device.
-
-    Raises:
-        MemoryError: A result does not fit in a segment.
     """
     return _Planner(graph, frozen, target, emit).plan()
 
@@ -215,9 +188,9 @@ def _encoded_plan(graph: Graph, frozen: Mapping[str, Encoding], target: Target) 
         instructions += 1
         nest = None
         if isinstance(instruction, Map) and (nest := find_loop_nest(instruction)):
-            uses[nest.chain].append(len(code) + words.CHAIN_WORD)
+            uses[nest.chain].append(len(code) + bytecode.CHAIN_WORD)
             work[nest.chain] += instruction.size * len(nest.chain)
-        code.extend(words.encode(instruction, nest))
+        code.extend(bytecode.encode(instruction, nest))
 
     layout = translate(graph, frozen, target, emit)
     chains = {chain: uses[chain] for chain, amount in work.most_common() if amount >= _MIN_COMPILED_WORK}
@@ -288,10 +261,10 @@ class _Planner:
         self._target = target
         self._emit = emit
         self._read_as_float32: set[int] = set()
-        self._storages: dict[int, Storage] = {}  # by node, for the compact weights that are read as they are
+        self._encodings: dict[int, int] = {}  # by node, for the compact weights that are read as they are
         self._literals: list[int] = []
         self._slots: dict[Slot, int] = {}
-        self._arena = Arena(target.segment_bytes)
+        self._arena = Arena()
         # Results by node, and quantized matrices by view, with the number of reads that are still to come.
         self._places: dict[int | View, Place] = {}
         self._reads = Counter[int | View]()
@@ -329,10 +302,7 @@ class _Planner:
 
     def _elements(self, view: View) -> Elements:
         slot, offset = self._places[view.node]
-        start = Place(slot, offset + 4 * view.offset)
-        if view.node in self._storages:
-            return Elements(start, view, self._storages[view.node])
-        return Elements(start, view)
+        return Elements(Place(slot, offset + 4 * view.offset), view, self._encodings.get(view.node, PLAIN))
 
     def _input(self, index: int) -> Place:
         node = self._nodes[index]
@@ -340,7 +310,7 @@ class _Planner:
         if encoding is not Encoding.FLOAT32:
             if index in self._read_as_float32:
                 return self._slot(WidenedWeight(node.name, 4 * node.size))
-            self._storages[index] = Storage(ENCODINGS.index(encoding), self._slot(Scales(node.name)).slot)
+            self._encodings[index] = ENCODINGS.index(encoding)
         return self._slot(Input(node.name))
 
     def _is_frozen(self, view: View) -> bool:

@@ -9,12 +9,12 @@ import numpy as np
 import pyopencl as cl
 
 from hydra_node.compute.exact.execution import DeviceError, Executor
-from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, VECTOR_BYTES, pieces
-from hydra_node.compute.exact.fused.planner import Input, Scales, Slot, Total, WidenedWeight
+from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, pieces
+from hydra_node.compute.exact.fused.planner import Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.opencl import drivers, source
-from hydra_node.compute.exact.opencl.renderer import Chain, KernelLaunch, Memory, Schedule, render
-from hydra_node.compute.exact.weights import Frozen, codes_and_scales, encoding_of, widen
+from hydra_node.compute.exact.opencl.renderer import Chain, KernelLaunch, Schedule, render
+from hydra_node.compute.exact.weights import Frozen, encodings_of, stored_array, widen
 
 MAX_SOURCE = 1 << 20
 """Characters in all chains of one model, which bounds how long a stranger can keep the compiler busy."""
@@ -48,9 +48,9 @@ class OpenCLExecutor(Executor):
         self._side = side
         self._library = library
         self._chains: dict[Chain, _Kernel] = {}
-        self._segment_bytes = min(limits.buffer_bytes, _MAX_BUFFER_BYTES) // VECTOR_BYTES * VECTOR_BYTES
+        self._max_buffer_bytes = min(limits.buffer_bytes, _MAX_BUFFER_BYTES)
         self._schedules: weakref.WeakKeyDictionary[Graph, Schedule] = weakref.WeakKeyDictionary()
-        self._arena: list[Any] = []
+        self._arena: Any = None
         self._weights: dict[Slot, Any] = {}
         self._allocated = 0  # by the current run and by what outlives it
 
@@ -83,8 +83,7 @@ class OpenCLExecutor(Executor):
 
     def _schedule(self, graph: Graph) -> Schedule:
         if graph not in self._schedules:
-            frozen = {name: encoding_of(self._frozen[name]) for name in graph.inputs if name in self._frozen}
-            schedule = render(graph, frozen, self._side, self._segment_bytes)
+            schedule = render(graph, encodings_of(self._frozen), self._side)
             self._compile_chains(launch.kernel for launch in schedule.launches if isinstance(launch.kernel, Chain))
             self._schedules[graph] = schedule
         return self._schedules[graph]
@@ -108,13 +107,12 @@ class OpenCLExecutor(Executor):
         if not schedule.launches:
             return {}
         layout = schedule.layout
-        self._allocated = sum(buffer.size for buffer in [*self._arena, *self._weights.values()])
-        self._grow_arena(layout.arena_bytes)
+        self._allocated = sum(buffer.size for buffer in self._weights.values())
+        self._provide_arena(layout.arena_bytes)
         table = self._upload(schedule.table)
         slots = dict(enumerate(layout.slots, LITERALS + 1))
-        buffers = {Memory(ARENA, index): segment for index, segment in enumerate(self._arena)}
-        buffers[Memory(LITERALS)] = self._upload(layout.literals)
-        buffers |= {Memory(index): self._buffer(slot, arrays, totals) for index, slot in slots.items()}
+        buffers = {ARENA: self._arena, LITERALS: self._upload(layout.literals)}
+        buffers |= {index: self._buffer(slot, arrays, totals) for index, slot in slots.items()}
 
         # The queue runs its commands in order, so the host waits only once, for all of them.
         events = [self._enqueue(launch, table, buffers) for launch in schedule.launches]
@@ -123,25 +121,24 @@ class OpenCLExecutor(Executor):
             if isinstance(slot, Total):
                 sums[slot.name] = np.empty_like(totals[slot.name])
                 flat = sums[slot.name].reshape(-1)
-                events.append(cl.enqueue_copy(self._queue, flat, buffers[Memory(index)], is_blocking=False))
+                events.append(cl.enqueue_copy(self._queue, flat, buffers[index], is_blocking=False))
         cl.wait_for_events(events)  # unlike `finish`, this reports a kernel that was aborted
         return sums
 
-    def _enqueue(self, launch: KernelLaunch, table: Any, buffers: Mapping[Memory, Any]) -> Any:
+    def _enqueue(self, launch: KernelLaunch, table: Any, buffers: Mapping[int, Any]) -> Any:
         kernel = self._chains[launch.kernel] if isinstance(launch.kernel, Chain) else self._library[launch.kernel]
-        parameters = [table, struct.pack("I", launch.at), *(buffers[memory] for memory in launch.buffers)]
+        parameters = [table, struct.pack("I", launch.at), *(buffers[slot] for slot in launch.buffers)]
         for index, parameter in enumerate(parameters):
             kernel.handle.set_arg(index, parameter)
         items = pieces(launch.items, kernel.group) * kernel.group
         return cl.enqueue_nd_range_kernel(self._queue, kernel.handle, (items,), (kernel.group,))
 
-    def _grow_arena(self, size: int) -> None:
-        present = sum(segment.size for segment in self._arena)
-        if present < size:
-            self._arena = []  # frees the old one first
-            self._allocated -= present
-            starts = range(0, size, self._segment_bytes)
-            self._arena = [self._allocate(min(self._segment_bytes, size - start)) for start in starts]
+    def _provide_arena(self, size: int) -> None:
+        if self._arena is not None and self._arena.size >= size:
+            self._reserve(self._arena.size)
+            return
+        self._arena = None  # frees the old one first
+        self._arena = self._allocate(size)
 
     def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Any:
         if isinstance(slot, Total):
@@ -154,29 +151,25 @@ class OpenCLExecutor(Executor):
 
     def _upload(self, array: Array) -> Any:
         if array.size == 0:
-            return self._allocate(4)  # OpenCL has no empty buffers
+            return self._allocate(0)
         self._reserve(array.nbytes)
         return cl.Buffer(self._queue.context, cl.mem_flags.COPY_HOST_PTR, hostbuf=array.reshape(-1))
 
     def _allocate(self, size: int) -> Any:
         self._reserve(size)
-        return cl.Buffer(self._queue.context, cl.mem_flags.READ_WRITE, size)
+        return cl.Buffer(self._queue.context, cl.mem_flags.READ_WRITE, max(4, size))  # OpenCL has no empty buffers
 
     def _reserve(self, size: int) -> None:
-        """Count a new buffer, because many drivers promise more memory than they have, and then swap or crash."""
+        """Count a buffer, because many drivers promise more memory than they have, and then swap or crash."""
         self._allocated += size
-        if size > self._segment_bytes:
-            raise DeviceError(f"an array has {size:,} bytes, and a buffer holds at most {self._segment_bytes:,}")
+        if size > self._max_buffer_bytes:
+            raise DeviceError(f"an array has {size:,} bytes, and a buffer holds at most {self._max_buffer_bytes:,}")
         if self._allocated > self._limits.memory_bytes:
             raise DeviceError(f"the model does not fit in its {self._limits.memory_bytes / 1e9:.1f} GB of memory")
 
 
 def _content(slot: Slot, array: Frozen) -> Array:
-    if isinstance(slot, WidenedWeight):
-        return widen(array)
-    assert isinstance(slot, Input | Scales), "the renderer asks for no packed weights"
-    codes, scales = codes_and_scales(array)
-    return codes if isinstance(slot, Input) else scales
+    return widen(array) if isinstance(slot, WidenedWeight) else stored_array(array)
 
 
 def _compile(queue: Any, program: str, group: int) -> dict[str, _Kernel]:

@@ -17,10 +17,9 @@ uint packed_at(uint batch, uint rows, uint depth, uint row, uint block) {
 }
 
 // Return the 32 bits that an element stands for. All items take the same branch.
-int widen(global const int *codes, global const int *scales, uint encoding, uint index) {
+int widen(global const int *codes, uint encoding, uint index) {
   if (encoding == BFLOAT16) return from_bfloat16(((global const ushort *)codes)[index]);
   if (encoding == FLOAT16) return from_float16(((global const ushort *)codes)[index]);
-  if (encoding == INT8) return as_int((float)((global const char *)codes)[index] * as_float(scales[index / SCALE_BLOCK]));
   return codes[index];
 }
 
@@ -29,7 +28,7 @@ typedef struct { uint first, batches, rows, depth, batch_stride, row_stride, str
 typedef struct { Matrix matrix; uint encoding, result; } Pack;
 
 // A group quantizes one block of one panel.
-kernel void pack(global const uint *table, uint at, global const int *codes, global const int *scales, global int *result) {
+kernel void pack(global const uint *table, uint at, global const int *codes, global int *result) {
   const Pack p = *(global const Pack *)(table + at);
   const Matrix m = p.matrix;
   local int stage[BLOCK][LANES + 1];  // the spare column spreads a row over the memory's banks
@@ -46,7 +45,7 @@ kernel void pack(global const uint *table, uint at, global const int *codes, glo
     uint row = m.stride == 1 ? i / BLOCK : i % LANES;
     uint column = m.stride == 1 ? i % BLOCK : i / LANES;
     int bits = 0;
-    if (row < height && column < width) bits = widen(codes, scales, p.encoding, corner + row * m.row_stride + column * m.stride);
+    if (row < height && column < width) bits = widen(codes, p.encoding, corner + row * m.row_stride + column * m.stride);
     stage[column][row] = bits;
   }
   barrier(CLK_LOCAL_MEM_FENCE);
@@ -166,14 +165,14 @@ typedef struct { uint first, row_stride, stride, index, index_stride, result, co
 typedef struct { Lookup lookup; uint encoding; } Gather;
 
 // An item copies one element. A negative row becomes so large as a uint that one comparison excludes it too.
-kernel void gather(global const uint *table, uint at, global const int *codes, global const int *scales, global const int *index, global int *result) {
+kernel void gather(global const uint *table, uint at, global const int *codes, global const int *index, global int *result) {
   const Gather p = *(global const Gather *)(table + at);
   const Lookup l = p.lookup;
   uint i = get_global_id(0);
   if (i >= l.count * l.width) return;
   uint row = index[l.index + i / l.width * l.index_stride];
   int bits = 0;
-  if (row < l.length) bits = widen(codes, scales, p.encoding, l.first + row * l.row_stride + i % l.width * l.stride);
+  if (row < l.length) bits = widen(codes, p.encoding, l.first + row * l.row_stride + i % l.width * l.stride);
   result[l.result + i] = bits;
 }
 

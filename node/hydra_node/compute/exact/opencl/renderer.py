@@ -14,9 +14,7 @@ import numpy as np
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.fused.instructions import (
-    ARENA,
     LANES,
-    NOWHERE,
     OPCODES,
     Compute,
     Elements,
@@ -40,13 +38,6 @@ _STRIP_BYTES = 1 << 26  # a product with this much of a weight has enough tiles 
 _SCATTER_ITEMS = 1 << 12  # each scans the whole index, so more of them than run at once would only add work
 
 
-class Memory(NamedTuple):
-    """One buffer on the device: a slot, and for the arena, which of its segments."""
-
-    slot: int
-    segment: int = 0
-
-
 class Chain(NamedTuple):
     """The kernel of a `Map`, apart from its name."""
 
@@ -65,13 +56,13 @@ class KernelLaunch(NamedTuple):
     Attributes:
         kernel: A chain, or the name of a kernel in `kernels.cl`.
         at: The index at which the kernel's arguments start in the table.
-        buffers: The buffers that are the kernel's remaining parameters.
+        buffers: The slots of the buffers that are the kernel's remaining parameters.
         items: The work items that it needs. It tolerates more, so that they can be rounded up to whole groups.
     """
 
     kernel: Chain | str
     at: int
-    buffers: tuple[Memory, ...]
+    buffers: tuple[int, ...]
     items: int
 
 
@@ -84,23 +75,17 @@ class Schedule:
     layout: planner.Layout
 
 
-def render(graph: Graph, frozen: Mapping[str, Encoding], side: int, segment_bytes: int) -> Schedule:
+def render(graph: Graph, frozen: Mapping[str, Encoding], side: int) -> Schedule:
     """Plan a graph for a device.
 
     Args:
         graph: The computation.
         frozen: The encoding of each input that never changes.
         side: The square root of the number of items in a work group.
-        segment_bytes: The size of the largest buffer, at most 8 GiB.
-
-    Raises:
-        MemoryError: A result does not fit in a buffer.
     """
-    renderer = _Renderer(side, segment_bytes)
+    renderer = _Renderer(side)
     # A GPU has little memory and much bandwidth, so weights stay compact and are packed for each product.
-    target = planner.Target(
-        cache_weights=False, strip_bytes=min(_STRIP_BYTES, segment_bytes // 2), segment_bytes=segment_bytes
-    )
+    target = planner.Target(cache_weights=False, strip_bytes=_STRIP_BYTES)
     layout = planner.translate(graph, frozen, target, renderer.add)
     return Schedule(renderer.launches, np.array(renderer.table, np.uint32), layout)
 
@@ -108,12 +93,11 @@ def render(graph: Graph, frozen: Mapping[str, Encoding], side: int, segment_byte
 class _Renderer:
     """Collects launches. The arguments of each are in the order of its struct in `kernels.cl`."""
 
-    def __init__(self, side: int, segment_bytes: int) -> None:
+    def __init__(self, side: int) -> None:
         self.launches: list[KernelLaunch] = []
         self.table: list[int] = []
         self._side = side
         self._group = side * side
-        self._segment_bytes = segment_bytes
         self._chains: dict[Chain, Chain] = {}  # so that equal chains share one text in memory
 
     def add(self, instruction: Instruction) -> None:
@@ -132,20 +116,12 @@ class _Renderer:
                 self._scatter_add(instruction)
 
     def _launch(self, kernel: Chain | str, arguments: Sequence[int], places: Sequence[Place], items: int) -> None:
-        self.launches.append(KernelLaunch(kernel, len(self.table), tuple(map(self._memory, places)), items))
+        self.launches.append(KernelLaunch(kernel, len(self.table), tuple(place.slot for place in places), items))
         self.table += arguments
-
-    def _memory(self, place: Place) -> Memory:
-        return Memory(place.slot, place.offset // self._segment_bytes if place.slot == ARENA else 0)
-
-    def _index(self, place: Place) -> int:
-        """Return the element of its buffer at which a place is."""
-        offset = place.offset % self._segment_bytes if place.slot == ARENA else place.offset
-        return offset // 4
 
     def _map(self, chain: Map) -> None:
         arguments = [chain.size]
-        buffers: dict[Memory, Place] = {}
+        buffers: dict[int, Place] = {}  # by slot
         variables: dict[int, str] = {}  # by register
 
         def argument(number: int) -> str:
@@ -153,9 +129,8 @@ class _Renderer:
             return f"a[{len(arguments) - 1}]"
 
         def element(place: Place, offset: str) -> str:
-            memory = self._memory(place)
-            buffers.setdefault(memory, place)
-            return f"b{list(buffers).index(memory)}[{argument(self._index(place))} + {offset}]"
+            buffers.setdefault(place.slot, place)
+            return f"b{list(buffers).index(place.slot)}[{argument(_index(place))} + {offset}]"
 
         def strided(elements: Elements) -> str:
             (_, outermost_stride), *inner_runs = elements.view.runs()
@@ -185,41 +160,41 @@ class _Renderer:
         self._launch(self._chains.setdefault(kernel, kernel), arguments, list(buffers.values()), chain.size)
 
     def _matrix(self, matrix: Elements) -> list[int]:
-        return [self._index(matrix.place), *matrix.view.shape, *matrix.view.strides]
+        return [_index(matrix.place), *matrix.view.shape, *matrix.view.strides]
 
     def _pack(self, pack: Pack) -> None:
         batch, rows, depth = pack.matrix.view.shape
         groups = batch * pieces(rows, LANES) * pieces(depth, BLOCK)
-        arguments = [*self._matrix(pack.matrix), pack.matrix.storage.encoding, self._index(pack.result)]
-        self._launch("pack", arguments, [*_codes_and_scales(pack.matrix), pack.result], groups * self._group)
+        arguments = [*self._matrix(pack.matrix), pack.matrix.encoding, _index(pack.result)]
+        self._launch("pack", arguments, [pack.matrix.place, pack.result], groups * self._group)
 
     def _matmul(self, product: Matmul) -> None:
         tile = self._side * source.MICRO
         groups = product.batch * pieces(product.rows, tile) * pieces(product.columns, tile)
         places = [product.left, product.right, product.result]
-        arguments = [*map(self._index, places), product.rows, product.columns, product.depth, product.row_stride]
+        arguments = [*map(_index, places), product.rows, product.columns, product.depth, product.row_stride]
         self._launch("matmul", arguments, places, groups * self._group)
 
     def _reduce(self, reduction: Reduce) -> None:
         batch, rows, depth = reduction.matrix.view.shape
         spread = min(self._group, _power_of_two(pieces(depth, BLOCK)))
-        arguments = [*self._matrix(reduction.matrix), self._index(reduction.result), reduction.opcode, spread]
+        arguments = [*self._matrix(reduction.matrix), _index(reduction.result), reduction.opcode, spread]
         self._launch("reduce", arguments, [reduction.matrix.place, reduction.result], batch * rows * spread)
 
     def _lookup(self, rows: Elements, index: Elements, result: Place, length: int) -> list[int]:
-        sources = [self._index(rows.place), *rows.view.strides, self._index(index.place), *index.view.strides]
-        return [*sources, self._index(result), index.view.size, length, rows.view.shape[1]]
+        sources = [_index(rows.place), *rows.view.strides, _index(index.place), *index.view.strides]
+        return [*sources, _index(result), index.view.size, length, rows.view.shape[1]]
 
     def _gather(self, gather: Gather) -> None:
         length, width = gather.table.view.shape
-        arguments = [*self._lookup(gather.table, gather.index, gather.result, length), gather.table.storage.encoding]
-        places = [*_codes_and_scales(gather.table), gather.index.place, gather.result]
+        arguments = [*self._lookup(gather.table, gather.index, gather.result, length), gather.table.encoding]
+        places = [gather.table.place, gather.index.place, gather.result]
         self._launch("gather", arguments, places, gather.index.view.size * width)
 
     def _scatter_add(self, scatter: ScatterAdd) -> None:
         _, width = scatter.rows.view.shape
         size = scatter.length * width
-        self._launch("clear", [self._index(scatter.result), size], [scatter.result], size)
+        self._launch("clear", [_index(scatter.result), size], [scatter.result], size)
         shares = _power_of_two(min(scatter.length, pieces(_SCATTER_ITEMS, width)))
         arguments = self._lookup(scatter.rows, scatter.index, scatter.result, scatter.length)
         arguments += [OPCODES[Operator.ADD, scatter.dtype], shares]
@@ -227,16 +202,15 @@ class _Renderer:
         self._launch("scatter_add", arguments, places, shares * width)
 
 
+def _index(place: Place) -> int:
+    """Return the index of the 32-bit element at which a place begins in its buffer."""
+    return place.offset // 4
+
+
 def _call(opcode: int, operands: Sequence[str]) -> str:
     if opcode == source.RANGE:
         return "i"
     return f"{source.function_name(opcode)}({', '.join(operands)})"
-
-
-def _codes_and_scales(elements: Elements) -> tuple[Place, Place]:
-    if elements.storage.scales == NOWHERE:
-        return elements.place, elements.place  # nothing reads the second
-    return elements.place, Place(elements.storage.scales, 0)
 
 
 def _power_of_two(least: int) -> int:

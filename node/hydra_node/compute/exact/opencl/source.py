@@ -11,7 +11,6 @@ from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused import functions
 from hydra_node.compute.exact.fused.instructions import CANONICALIZE, ENCODINGS, LANES, OPCODES, OPERATIONS
 from hydra_node.compute.exact.graph import DType, Operator
-from hydra_node.compute.exact.weights import SCALE_BLOCK
 
 BUILD_OPTIONS = "-cl-fp32-correctly-rounded-divide-sqrt -w"
 MICRO = 4
@@ -106,7 +105,7 @@ def prelude() -> str:
 
 def library(side: int) -> str:
     """Return the program of the kernels that all graphs share, for work groups of `side` * `side` items."""
-    constants = {"SIDE": side, "MICRO": MICRO, "LANES": LANES, "BLOCK": BLOCK, "SCALE_BLOCK": SCALE_BLOCK}
+    constants = {"SIDE": side, "MICRO": MICRO, "LANES": LANES, "BLOCK": BLOCK}
     constants["MIN_PEAK_BITS"] = functions.MIN_PEAK_BITS
     constants |= {encoding.name: index for index, encoding in enumerate(ENCODINGS)}
     parts = [

@@ -1,17 +1,20 @@
 """The format in which the machine reads instructions, and how their work is divided among a CPU's threads.
 
 Code is an array of int64 words. Each instruction is `[length, kind, units, grain, *arguments]`. Its work consists of
-independent units, of which a thread claims `grain` at a time. A place and a storage take two words each.
+independent units, of which a thread claims `grain` at a time. A place takes two words.
 """
 
 import enum
+import itertools
+import operator
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from hydra_node.compute.exact.constants import BLOCK
-from hydra_node.compute.exact.fused.chains import LoopNest
 from hydra_node.compute.exact.fused.instructions import (
     LANES,
     NOWHERE,
+    OPCODES,
     REGISTERS,
     TILE_PANELS,
     Compute,
@@ -29,7 +32,7 @@ from hydra_node.compute.exact.fused.instructions import (
     Store,
     pieces,
 )
-from hydra_node.compute.exact.graph import DType
+from hydra_node.compute.exact.graph import DType, Operator
 
 HEADER = 4
 CHUNK = 512
@@ -50,21 +53,96 @@ _COLUMN_PANELS = 8  # reduced together when their rows are adjacent in memory
 _MAX_SCATTER_SHARES = 8
 
 
+class Action(enum.Enum):
+    """What one step of a compiled chain does. Every action but COMPUTE takes the next operand in memory."""
+
+    LOAD = enum.auto()
+    """Read the adjacent elements of a row."""
+    REPEAT = enum.auto()
+    """Read one element, which stands for its whole row."""
+    COMPUTE = enum.auto()
+    """Apply an operation to registers."""
+    STORE = enum.auto()
+    """Write the adjacent elements of a row."""
+
+
+class ChainStep(NamedTuple):
+    """One step of a compiled elementwise loop: a load, an operation or a store.
+
+    Attributes:
+        action: The kind of step.
+        register: The number of the register that the step fills or, for a store, writes to memory.
+        opcode: For an operation, its index in `instructions.OPERATIONS`, or `instructions.CANONICALIZE`.
+        operands: For an operation, the numbers of the registers that it reads.
+    """
+
+    action: Action
+    register: int
+    opcode: int = 0
+    operands: tuple[int, ...] = ()
+
+
+Chain = tuple[ChainStep, ...]
+"""All that the compiled code for a `Map` depends on."""
+
+
+class LoopNest(NamedTuple):
+    """A `Map` as a `chain` that runs on rectangles of `height` rows and `width` columns, one after another.
+
+    Within a rectangle, the rows of each operand lie a fixed distance apart.
+    """
+
+    chain: Chain
+    width: int
+    height: int
+
+
+def find_loop_nest(instruction: Map) -> LoopNest | None:
+    """Return an instruction as a loop nest, or None for the rare one that only the interpreter can run.
+
+    Such an instruction reads or writes along a column, has operands whose axes do not line up, or counts positions.
+    """
+    steps = []
+    boundaries = {instruction.size}  # the numbers of elements after which some operand's address jumps
+    for step in instruction.steps:
+        if isinstance(step, Compute):
+            if step.opcode == OPCODES[Operator.RANGE, DType.INT]:
+                return None
+            steps.append(ChainStep(Action.COMPUTE, step.register, step.opcode, step.operands))
+            if step.result:
+                steps.append(ChainStep(Action.STORE, step.register))
+            continue
+        elements = step.source if isinstance(step, Load) else step.target
+        lengths, strides = zip(*reversed(elements.view.runs()), strict=True)
+        boundaries.update(itertools.accumulate(lengths, operator.mul))
+        actions = {0: Action.REPEAT, 1: Action.LOAD} if isinstance(step, Load) else {1: Action.STORE}
+        if strides[0] not in actions:
+            return None
+        steps.append(ChainStep(actions[strides[0]], step.register))
+
+    ordered = sorted(boundaries)
+    if any(outer % inner for inner, outer in itertools.pairwise(ordered)):
+        return None
+    width = ordered[0]
+    height = ordered[1] // width if len(ordered) > 1 else 1
+    return LoopNest(tuple(steps), width, height)
+
+
 class Kind(enum.IntEnum):
     """An instruction, with its arguments and its unit of work. A matrix is `place, batch, rows, depth, 3 strides`."""
 
     MAP = 0
     """`size, compiled chain, width, height, *steps`. A unit runs all steps on ELEMENTS_PER_CLAIM elements."""
     PACK = 1
-    """`matrix, place, storage`. A unit quantizes one block of one panel."""
+    """`matrix, place, encoding`. A unit quantizes one block of one panel."""
     MATMUL = 2
     """`3 places, rows, columns, depth, band, span, row stride`. A unit multiplies `band` by `span` panels."""
     REDUCE = 3
     """`matrix, place, opcode, panels`. A unit reduces that many panels."""
     GATHER = 4
-    """`rows place, 2 strides, index place, stride, result place, count, length, width, storage`. A unit is one row."""
+    """`rows place, 2 strides, index place, stride, result place, count, length, width, encoding`. A unit is one row."""
     SCATTER_ADD = 5
-    """Those of GATHER, with `is_float, share` in place of the storage. A unit computes `share` result rows."""
+    """Those of GATHER, with `is_float, share` in place of the encoding. A unit computes `share` result rows."""
 
 
 class MapStep(enum.IntEnum):
@@ -94,7 +172,7 @@ def encode(instruction: Instruction, nest: LoopNest | None = None) -> list[int]:
             return _reduce(instruction)
         case Gather(table, index, result):
             length, width = table.view.shape
-            arguments = [*_lookup(table, index, result), length, width, *table.storage]
+            arguments = [*_lookup(table, index, result), length, width, table.encoding]
             return _with_header(Kind.GATHER, index.view.size, width + LANES, arguments)
         case ScatterAdd():
             return _scatter_add(instruction)
@@ -133,7 +211,7 @@ def _lookup(rows: Elements, index: Elements, result: Place) -> list[int]:
 def _pack(pack: Pack) -> list[int]:
     batch, rows, depth = pack.matrix.view.shape
     units = batch * pieces(rows, LANES) * pieces(depth, BLOCK)
-    arguments = [*_matrix(pack.matrix), *pack.result, *pack.matrix.storage]
+    arguments = [*_matrix(pack.matrix), *pack.result, pack.matrix.encoding]
     return _with_header(Kind.PACK, units, LANES * min(depth, BLOCK), arguments)
 
 
