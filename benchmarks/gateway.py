@@ -28,7 +28,7 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import Gradient, empty_trace
 from hydra_node.gateway.compute.pool import ComputeOptions
-from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms
+from hydra_node.gateway.pay.ledger import BrowserLedger, WageTerms
 
 MODE = result.Mode.LOCAL
 PARAMETERS = 483_466
@@ -51,7 +51,7 @@ def constant_model(size: int) -> Any:
     return SimpleNamespace(program=program, parameters=vector, vector=vector.copy, micro_gradient=lambda _: term)
 
 
-def measure(ledger: PayoutBook, arguments: argparse.Namespace) -> dict[str, float]:
+def measure(ledger: BrowserLedger, arguments: argparse.Namespace) -> dict[str, float]:
     ledger.open_job(JOB, TERMS)
     gateway = VirtualGateway(constant_model(PARAMETERS), ledger, JOB, options=OPTIONS, seed=arguments.seed)
     gateway.seconds = arguments.native_seconds
@@ -67,7 +67,7 @@ def measure(ledger: PayoutBook, arguments: argparse.Namespace) -> dict[str, floa
         gateway.gradient(cast(Samples, None))
     seconds = gateway.now + time.process_time() - started
 
-    book = ledger.books()[JOB]
+    book = ledger.payrolls()[JOB]
     speedup = STEPS * MICRO_BATCHES * gateway.seconds / seconds
     kept = 1 - TERMS.wage(book.delegated) / (STEPS * SHARE * TERMS.rate)
     return {
@@ -87,7 +87,7 @@ def main() -> None:
     add("--json", type=Path, help="write the results to this file")
     arguments = parser.parse_args()
     MODE.announce()
-    with tempfile.TemporaryDirectory() as folder, PayoutBook.opened(Path(folder) / "ledger.sqlite") as ledger:
+    with tempfile.TemporaryDirectory() as folder, BrowserLedger.opened(Path(folder) / "ledger.sqlite") as ledger:
         figures = measure(ledger, arguments)
     rows = []
     for metric, value in figures.items():

@@ -28,11 +28,11 @@ from hydra_node.gateway import protocol
 from hydra_node.gateway.compute.download import prepare_download
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.compute.routes import ComputeService
-from hydra_node.gateway.compute.tabs import LentTabs
+from hydra_node.gateway.compute.tabs import VolunteerTabs
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook
+from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
-from hydra_node.gateway.people.book import PersonBook
+from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.gateway.server import Gateway
 from hydra_node.gateway.service import PROBATION
 from hydra_node.protocol.jobs.job_files import StoredJob
@@ -72,7 +72,7 @@ class ScriptedBrowser:
         if ticket:
             headers["Sec-WebSocket-Protocol"] = ticket
         socket = await http.ws_connect(f"{url}/compute/socket/{job}", headers=headers, max_msg_size=0)
-        self._session = protocol.session(self._gateway, job, await socket.receive_str(), self.address)
+        self._session = protocol.session_text(self._gateway, job, await socket.receive_str(), self.address)
         signature = self.wallet.sign_message(self._session)
         await socket.send_json({"address": self.address, "signature": f"0x{signature.hex()}"})
         return socket
@@ -117,8 +117,8 @@ class Served(NamedTuple):
 
     url: str
     gradient: RemoteGradient
-    ledger: PayoutBook
-    tabs: LentTabs | None = None
+    ledger: BrowserLedger
+    tabs: VolunteerTabs | None = None
 
     def invite(self) -> str:
         """Return the link of a new invitation."""
@@ -128,7 +128,7 @@ class Served(NamedTuple):
 
 
 @contextlib.asynccontextmanager
-async def served(program: Program, folder: Path, book: PersonBook | None = None) -> AsyncIterator[Served]:
+async def served(program: Program, folder: Path, book: PeopleStore | None = None) -> AsyncIterator[Served]:
     """Offer a job on loopback, on default terms. With a `book` of people, serve it as a host's page does."""
     client = SimpleNamespace(
         address=GATEWAY.address,
@@ -139,8 +139,8 @@ async def served(program: Program, folder: Path, book: PersonBook | None = None)
     )
     assert isinstance(program.spec, TrainingSpec)
     job = StoredJob(JOB_ID, program.spec, TrainingTerms(RATE, 10 * RATE, program.spec.steps, 1, seats=64))
-    with PayoutBook.opened(folder / "ledger.sqlite", needs_invitations=book is None) as ledger:
-        tabs = LentTabs(book, ledger) if book else None
+    with BrowserLedger.opened(folder / "ledger.sqlite", needs_invitations=book is None) as ledger:
+        tabs = VolunteerTabs(book, ledger) if book else None
         options = ComputeOptions(commission=0, probation=PROBATION) if book else ComputeOptions()
         service = ComputeService(cast(ChainClient, client), ledger, options, keep_inputs=lambda _: None, tabs=tabs)
         access = AccessApi(HostedPeople(book, lambda _code: None, GATEWAY)) if book else None

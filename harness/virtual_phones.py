@@ -16,8 +16,8 @@ from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook
-from hydra_node.gateway.protocol import Answer, Assignment, result_digest
+from hydra_node.gateway.pay.ledger import BrowserLedger
+from hydra_node.gateway.protocol import Assignment, SignedResult, result_digest
 
 Behavior = Callable[[Gradient], Gradient | None]
 """What a phone makes of a correct result. None is no answer, now or later."""
@@ -38,7 +38,7 @@ def account_of(number: int) -> str:
     return f"0x{number + 0x1000:040x}"
 
 
-def invite(ledger: PayoutBook, signer: str) -> None:
+def invite(ledger: BrowserLedger, signer: str) -> None:
     """Admit a key."""
     with ledger.transaction() as db:
         invitations.remember_page(db, "")
@@ -57,7 +57,7 @@ class VirtualGateway(Model):
     """
 
     def __init__(
-        self, model: Model, ledger: PayoutBook, job_id: int, *, options: ComputeOptions, seed: int = 1
+        self, model: Model, ledger: BrowserLedger, job_id: int, *, options: ComputeOptions, seed: int = 1
     ) -> None:
         super().__init__(model.program, model.vector(), threads=1)
         self.now = 0.0
@@ -144,7 +144,7 @@ class Phone:
         if result is None or self._is_silent:
             self._is_silent = True
             return
-        answer = Answer(result, result_digest(result), computing)
+        answer = SignedResult(result, result_digest(result), computing)
         self.gateway.call_at(self._uploaded + device.latency, lambda: self.gateway.pool.deliver(self.browser, answer))
 
     def _reject(self, reason: str) -> None:

@@ -15,7 +15,7 @@ from hydra_node.chain.bindings.events import JobOpened, TrainerBanned, TrainerJo
 from hydra_node.chain.contracts import actions
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
-from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
+from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.p2p.tasks import in_background
 from tests.support.gateway import staked_nodes, start_staked
 from tests.support.training.trainers import Event, is_
@@ -51,7 +51,7 @@ async def test_the_gateway_names_and_bars_the_liar_and_pays_the_other_browser(wo
         honest = ScriptedBrowser(1, await asyncio.to_thread(FlatModel.of, job.job.program), wallet.address)
         saboteur = await asyncio.to_thread(Saboteur.of, job.job.program)
         liar = ScriptedBrowser(2, saboteur, wallet.address)
-        with PayoutBook.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
+        with BrowserLedger.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
             for each in (honest, liar):
                 invite(ledger, each.address)
 

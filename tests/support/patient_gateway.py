@@ -11,8 +11,8 @@ from unittest import mock
 from hydra_node.cli.main import main
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, _Wave
-from hydra_node.gateway.compute.schedule import Pace
-from hydra_node.gateway.protocol import Answer
+from hydra_node.gateway.compute.schedule import BrowserSpeed
+from hydra_node.gateway.protocol import SignedResult
 
 CANCELLATION_CHECK_SECONDS = 0.1
 
@@ -25,7 +25,7 @@ class PatientPool(BrowserPool):
         self._changed = threading.Condition(self._lock)
         self._served: _Wave | None = None
 
-    def deliver(self, browser: Browser, answer: Answer) -> None:
+    def deliver(self, browser: Browser, answer: SignedResult) -> None:
         with self._changed:
             super().deliver(browser, answer)
             self._changed.notify()
@@ -42,7 +42,7 @@ class PatientPool(BrowserPool):
         # Whatever was measured, the gateway and its browsers count as equally fast.
         self._own_pace = 1.0
         for browser in wave.standings:
-            browser.pace = Pace.of_trial(1, 1.0, 1.0)
+            browser.pace = BrowserSpeed.of_trial(1, 1.0, 1.0)
         super()._hand_out(wave)
 
     def _begin(self, wave: _Wave) -> None:

@@ -23,7 +23,7 @@ from hydra_node.dashboard.training import is_trained
 from hydra_node.dashboard.view import Watcher
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
-from hydra_node.gateway.server import link, load_certificate
+from hydra_node.gateway.server import listen_url, load_certificate
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.p2p.host import parse_listen
 from hydra_node.roles.participant.withdrawals import network_name
@@ -74,7 +74,7 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             reviews = ReviewDesk(ReviewStore.of(home, chain), wallets, watcher.names, runner.expire)
             server = Dashboard(client, watcher, runner, reviews, key)
             async with server.running(address, port, tls) as chosen:
-                url = f"{link(address, chosen, secure=tls is not None)}#key={key}"
+                url = f"{listen_url(address, chosen, secure=tls is not None)}#key={key}"
                 report(DashboardStarted(f"press Ctrl-C to stop; the dashboard is at {url}", url))
                 await _keep_tasks_going(runner, watcher, client, until=lambda: chain.history.rollbacks != rollbacks)
                 raise HydraError("the host has restored a backup", remedy="start the dashboard again")

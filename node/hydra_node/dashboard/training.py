@@ -27,7 +27,7 @@ from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.learning_curve import SCALE, StepMetrics, extend
 from hydra_node.protocol.settlements import SettlementDocument
-from hydra_node.web.cache import Loaded
+from hydra_node.web.cache import CachedDocument
 
 MAX_TRAINERS = 200
 MAX_SCORED_JOBS = 50
@@ -143,12 +143,12 @@ def _read_spec(ipfs: IpfsClient, cid: str, digest: bytes) -> TrainingSpec:
     return parse_published(ipfs.cat(Cid.parse(cid), MAX_SPEC_BYTES, timeout=FETCH_TIMEOUT), digest)
 
 
-def _final_document(view: ChainView, number: int) -> Loaded[SettlementDocument]:
+def _final_document(view: ChainView, number: int) -> CachedDocument[SettlementDocument]:
     result = view.projection.rewards.get(number)
-    return _document(view, number, result) if result else Loaded(_NO_RESULT)
+    return _document(view, number, result) if result else CachedDocument(_NO_RESULT)
 
 
-def _document(view: ChainView, number: int, result: Result) -> Loaded[SettlementDocument]:
+def _document(view: ChainView, number: int, result: Result) -> CachedDocument[SettlementDocument]:
     # A result is not hashable, so it cannot be part of a cache key.
     return view.load(_read_document, number, result.root, result.total, result.evidence_cid)
 

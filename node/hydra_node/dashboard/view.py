@@ -19,7 +19,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
-from hydra_node.web.cache import DocumentCache, Loaded
+from hydra_node.web.cache import CachedDocument, DocumentCache
 
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
 
@@ -44,7 +44,7 @@ class ChainView:
     now: int
     history: EventStore
     projection: Projection
-    load: Callable[..., Loaded[Any]]
+    load: Callable[..., CachedDocument[Any]]
     wallets: Mapping[str, str]
     names: Mapping[str, str]
     reviews: ReviewStore

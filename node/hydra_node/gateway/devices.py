@@ -8,7 +8,7 @@ from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.invitations import Invitation
-from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
+from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.gateway.server import is_loopback
 from hydra_node.session.node import WalletNode
 from hydra_node.system.spelling import api_class
@@ -51,7 +51,7 @@ class GatewayDevices:
     def invitations(self) -> list[Invitation]:
         """Return all invitations, without their links. Raises HydraError if this wallet has never run a gateway."""
         with self._transaction() as db:
-            return invitations.listed(db)
+            return invitations.list_all(db)
 
     def revoke(self, number: int) -> None:
         """End an invitation. A device that has used it keeps its pay, and gets no more work. Raises HydraError."""
@@ -61,6 +61,6 @@ class GatewayDevices:
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         path = ledger_path(self._session.reader, WalletNode(self._session).folder)
-        with PayoutBook.opened(path if path.exists() else None) as ledger, ledger.transaction() as db:
+        with BrowserLedger.opened(path if path.exists() else None) as ledger, ledger.transaction() as db:
             invitations.page_url(db)  # or a mistyped wallet would seem to have no invitations
             yield db

@@ -33,7 +33,7 @@ class InvalidMessageError(HydraError):
 
 
 class _Hello(msgspec.Struct):
-    """A browser's lowercase address, and its signature of the `session` text."""
+    """A browser's lowercase address, and its signature of the `session_text`."""
 
     address: Address
     signature: Signature
@@ -55,7 +55,7 @@ class Assignment(NamedTuple):
     seconds: float | None
 
 
-class Answer(NamedTuple):
+class SignedResult(NamedTuple):
     """A browser's `gradient`, the `digest` of it that it has signed, and the `seconds` that it claims to have taken."""
 
     gradient: Gradient
@@ -68,7 +68,7 @@ def signer_of(text: str, signature: str) -> str:
     return (recover_signer(text.encode(), bytes.fromhex(signature[2:])) or "").lower()
 
 
-def session(gateway: str, job_id: int, nonce: str, address: str) -> str:
+def session_text(gateway: str, job_id: int, nonce: str, address: str) -> str:
     """Return the text that identifies a connection in all of a browser's signatures."""
     return f"hydra-worker:{gateway.lower()}:{job_id}:{nonce}:{address}"
 
@@ -79,7 +79,7 @@ def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> str:
         hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=_Hello)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidMessageError(f"invalid greeting: {error}") from None
-    if signer_of(session(gateway, job_id, nonce, hello.address), hello.signature) != hello.address:
+    if signer_of(session_text(gateway, job_id, nonce, hello.address), hello.signature) != hello.address:
         raise InvalidMessageError("the greeting has an invalid signature")
     return hello.address
 
@@ -114,12 +114,12 @@ def result_digest(result: Gradient) -> str:
     return f"0x{digest.hexdigest()}"
 
 
-def read_result(data: bytes, text: str, signer: str, number: int, parameters: int) -> Answer:
+def read_result(data: bytes, text: str, signer: str, number: int, parameters: int) -> SignedResult:
     """Decode and authenticate a result.
 
     Args:
         data: The message.
-        text: The connection's `session` text.
+        text: The connection's `session_text`.
         signer: The browser's lowercase address.
         number: The number of the assignment that the result must answer.
         parameters: The gradient's length.
@@ -137,4 +137,4 @@ def read_result(data: bytes, text: str, signer: str, number: int, parameters: in
         raise InvalidMessageError("the result is not this browser's signed answer to its assignment")
     if not seconds >= 0:  # also true of NaN
         raise InvalidMessageError(f"a result took {seconds} seconds")
-    return Answer(result, digest, seconds)
+    return SignedResult(result, digest, seconds)

@@ -39,7 +39,7 @@ _log = logging.getLogger(__name__)
 
 
 class Gateway(WebServer):
-    """The page that phones open, with the `routes` of a `DataApi` and a `ComputeService`.
+    """The page that phones open, with the `routes` of a `PublicDataApi` and a `ComputeService`.
 
     With `access`, it is a host's page, and serves only people who show their link. Without a `translation`, the page is
     in English.
@@ -110,7 +110,7 @@ def load_certificate(certificate: Path | None, key: Path | None) -> ssl.SSLConte
     return context
 
 
-def link(host: str, port: int, *, secure: bool) -> str:
+def listen_url(host: str, port: int, *, secure: bool) -> str:
     """Return the URL of a listen address. For a wildcard, this has the address of the default route."""
     if ip_address(host).is_unspecified:
         host = default_route_host()
@@ -120,5 +120,5 @@ def link(host: str, port: int, *, secure: bool) -> str:
 
 
 def is_loopback(url: str) -> bool:
-    """Return whether only this computer can open a `link`."""
+    """Return whether only this computer can open a `listen_url`."""
     return "://127." in url or "://[::1]" in url

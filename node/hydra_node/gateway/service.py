@@ -20,17 +20,17 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import GatewayStarted, Listener, Notice, Topic
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.compute.routes import ComputeService
-from hydra_node.gateway.compute.tabs import LentTabs
-from hydra_node.gateway.data.budget import Cost, RationedRelayer
-from hydra_node.gateway.data.routes import DataApi
+from hydra_node.gateway.compute.tabs import VolunteerTabs
+from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts
+from hydra_node.gateway.data.routes import PublicDataApi
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
+from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
 from hydra_node.gateway.people.listening import ListeningApi
 from hydra_node.gateway.people.relayer import PeopleRelayer
 from hydra_node.gateway.people.routes import PeopleDataApi
-from hydra_node.gateway.server import Gateway, is_loopback, link, load_certificate
+from hydra_node.gateway.server import Gateway, is_loopback, listen_url, load_certificate
 from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import in_background, race
@@ -118,7 +118,7 @@ def run_gateway(
     chain = session.connect(signing=True, daemon=True)
     _check_campaigns(chain, options.campaigns)
     tokens = chain.currency.parse(str(options.relay_budget))
-    budget = Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
+    budget = ResourceAmounts(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
     least = chain.currency.at_least(MIN_PAYOUT)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
     terms = ComputeOptions(round(100 * options.commission), options.check_rate, PROBATION if people else 0)
@@ -135,21 +135,21 @@ def run_gateway(
         await asyncio.Event().wait()
 
     async def run(report: Listener) -> None:
-        with PayoutBook.opened(ledger_file, least, needs_invitations=people is None) as ledger:
+        with BrowserLedger.opened(ledger_file, least, needs_invitations=people is None) as ledger:
             await serve(ledger, report)
 
-    async def serve(ledger: PayoutBook, report: Listener) -> None:
+    async def serve(ledger: BrowserLedger, report: Listener) -> None:
         async with (
             node.exclusive(chain, is_protected=True) as (host, me),
             contextlib.AsyncExitStack() as stack,
         ):
             payouts = Payouts(chain, host, ledger, report)
-            tabs = LentTabs(people.book, ledger) if people else None
+            tabs = VolunteerTabs(people.book, ledger) if people else None
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=stake > 0, tabs=tabs)
             routes = [*compute.routes(), *more_routes]
             if people is None or tabs is None:
-                rationed = RationedRelayer(host, chain, budget, options.campaigns, payouts.owed)
-                routes += DataApi(await stack.enter_async_context(rationed.running())).routes()
+                budgeted = BudgetedRelayer(host, chain, budget, options.campaigns, payouts.owed)
+                routes += PublicDataApi(await stack.enter_async_context(budgeted.running())).routes()
             else:
                 relayer = await stack.enter_async_context(PeopleRelayer(host, chain, people).running())
                 listening = ListeningApi(host, chain, ReviewStore.of(node.folder, chain), people.book)
@@ -165,7 +165,7 @@ def run_gateway(
                 translation=translation,
             )
             async with server.running(address, port, tls) as chosen:
-                url = options.public_url or link(address, chosen, secure=tls is not None)
+                url = options.public_url or listen_url(address, chosen, secure=tls is not None)
                 with ledger.transaction() as db:
                     invitations.remember_page(db, url)
                 report(GatewayStarted(_describe_start(url, chosen, trains=stake > 0), url, chosen, str(host.address)))
@@ -175,7 +175,7 @@ def run_gateway(
 
 
 async def _train_until_it_ends(
-    train: Callable[[], Awaitable[None]], payouts: Payouts, tabs: LentTabs | None, report: Listener
+    train: Callable[[], Awaitable[None]], payouts: Payouts, tabs: VolunteerTabs | None, report: Listener
 ) -> None:
     """Run a gateway's trainer. After a failure that the gateway survives, return once the trainer may start again."""
     try:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from hydra_node.chain.rpc.greeting import Refusal
 from hydra_node.errors import HydraError
-from hydra_node.gateway.people.book import fold_name
+from hydra_node.gateway.people.store import fold_name
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.system.filesystem import read_shared, write_private
 

@@ -25,8 +25,8 @@ from hydra_node.daemon.onboarding import following_host
 from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
-from hydra_node.gateway.pay.ledger import PayoutBook
-from hydra_node.gateway.people.book import PersonBook, PersonState
+from hydra_node.gateway.pay.ledger import BrowserLedger
+from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.translation import Translation
 from hydra_node.hosting import backup, cancellation, contributions, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
@@ -423,7 +423,7 @@ class HostedNetwork:
         totals = contributions.count(self._chain().history)
         ledger_file = next((self._folder.path / HostService.PAGE).glob("nodes/*/*/ledgers/*.sqlite"), None)
         people = []
-        with self._people() as book, PayoutBook.opened(ledger_file) as ledger:
+        with self._people() as book, BrowserLedger.opened(ledger_file) as ledger:
             for each in book.everybody():
                 work = ledger.statement(each.account.lower()).account
                 given = totals.items[each.account], work.samples, work.is_banned
@@ -480,9 +480,9 @@ class HostedNetwork:
             book.set_state([person], PersonState.REMOVED)
         return person.name
 
-    def _people(self) -> contextlib.AbstractContextManager[PersonBook]:
+    def _people(self) -> contextlib.AbstractContextManager[PeopleStore]:
         self._require_network()
-        return PersonBook.opened(self._folder.people_file)
+        return PeopleStore.opened(self._folder.people_file)
 
     # Starting
 

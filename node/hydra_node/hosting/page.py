@@ -14,8 +14,8 @@ from pathlib import Path
 from hydra_node.client.client import Client
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
-from hydra_node.gateway.people.access import ClassCode, HostedPeople
-from hydra_node.gateway.people.book import PersonBook
+from hydra_node.gateway.people.access import GroupCode, HostedPeople
+from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.gateway.service import GatewayOptions, run_gateway
 from hydra_node.hosting import forwarding, reach, treasury
 from hydra_node.hosting.certificate import ensure_certificate
@@ -55,7 +55,7 @@ def main() -> None:
     logs.configure("warning", sys.stderr)
     processes.on_stop_request(signal.default_int_handler)
     try:
-        with contextlib.suppress(KeyboardInterrupt, CancelledError), PersonBook.opened(folder.people_file) as book:
+        with contextlib.suppress(KeyboardInterrupt, CancelledError), PeopleStore.opened(folder.people_file) as book:
             operator = treasury.wallet_of(folder).for_host(folder.identity().public_key)
             people = HostedPeople(book, partial(_find_code, folder.members_file), operator)
             members = forwarding.members_route(folder.identity().public_key, int(folder.forwarding_file.read_bytes()))
@@ -64,10 +64,10 @@ def main() -> None:
         sys.exit(str(error))
 
 
-def _find_code(members_file: Path, page_pass: str) -> ClassCode | None:
+def _find_code(members_file: Path, page_pass: str) -> GroupCode | None:
     found = members_file.stat()
     invitation = _read_book(members_file, (found.st_ino, found.st_mtime_ns)).with_page_pass(page_pass)
-    return ClassCode(invitation.number, invitation.places) if invitation else None
+    return GroupCode(invitation.number, invitation.places) if invitation else None
 
 
 @lru_cache(maxsize=1)

@@ -25,7 +25,7 @@ from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
-from hydra_node.gateway.people.book import PersonBook
+from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.hosting import cancellation, forwarding, reach, services, treasury
 from hydra_node.hosting.attendance import Attendance
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
@@ -252,7 +252,7 @@ class RunningHost:
         owner = self._book.owner
         if owner is None or owner.key != key:
             return {}
-        with PersonBook.opened(self._folder.people_file) as people:
+        with PeopleStore.opened(self._folder.people_file) as people:
             names = {each.account: each.name for each in people.everybody()}
         return names | {each.account: f"{each.name} (computer)" for each in self._book.members}
 

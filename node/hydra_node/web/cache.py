@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded(Generic[T]):
+class CachedDocument(Generic[T]):
     """A value, or why it is missing. Both are empty during the first attempt."""
 
     value: T | None = None
@@ -41,7 +41,7 @@ class DocumentCache:
         self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
         self._lock = threading.Lock()
         # Each value is stored with the time at which to retry.
-        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(
+        self._cache: LRUCache[Hashable, tuple[CachedDocument[Any], float]] = LRUCache(
             max_entries, lambda entry: min(max_entries, 1 + getattr(entry[0].value, "nbytes", 0) // ENTRY_BYTES)
         )
         self._pending: set[Hashable] = set()
@@ -50,11 +50,11 @@ class DocumentCache:
         """Cancel queued fetches."""
         self._workers.shutdown(wait=False, cancel_futures=True)
 
-    def load(self, read: Callable[..., T], *args: Hashable) -> Loaded[T]:
+    def load(self, read: Callable[..., T], *args: Hashable) -> CachedDocument[T]:
         """Return the cached result of `read(ipfs, *args)`. On a cache miss, start that call."""
         key = (read, args)
         with self._lock:
-            known, retry_at = self._cache.get(key) or (Loaded(), 0.0)
+            known, retry_at = self._cache.get(key) or (CachedDocument(), 0.0)
             # Retries get half of the workers, so that unavailable documents cannot starve new ones.
             limit = WORKERS // 2 if known.error else MAX_PENDING
             if retry_at <= time.monotonic() and key not in self._pending and len(self._pending) < limit:
@@ -65,16 +65,16 @@ class DocumentCache:
     def _fetch(self, read: Callable[..., T], args: tuple[Hashable, ...]) -> None:
         retry_delay = math.inf
         try:
-            loaded = Loaded(read(self._ipfs, *args))
+            loaded = CachedDocument(read(self._ipfs, *args))
         except RefusedInputError as error:
-            loaded = Loaded(error=str(error)[:300])
+            loaded = CachedDocument(error=str(error)[:300])
             log.warning("%s refused a document: %s", read.__name__, loaded.error)
         except HydraError as error:
-            loaded = Loaded(error=str(error)[:300])
+            loaded = CachedDocument(error=str(error)[:300])
             retry_delay = RETRY_DELAY
         except Exception:
             log.exception("unexpected failure of %s", read.__name__)
-            loaded = Loaded(error="an unexpected error occurred; see the log")
+            loaded = CachedDocument(error="an unexpected error occurred; see the log")
             retry_delay = RETRY_DELAY
         with self._lock:
             self._cache[read, args] = loaded, time.monotonic() + retry_delay

@@ -12,7 +12,7 @@ from hydra_node import Client, JobRequest, TrainingOptions
 from hydra_node.chain.bindings.events import TrainerBanned, TrainerJoined
 from hydra_node.datasets import audio
 from hydra_node.events import Event, Notice, Plan, Topic
-from hydra_node.gateway.people.book import PersonBook
+from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.models.recipe import SPEECH_MODEL
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD
@@ -67,7 +67,7 @@ def test_a_tab_trains_a_whisper_job_and_its_person_is_credited(tmp_path: Path) -
         laptop.on("request", lambda request: urls.append(request.url))
         page = join_page(laptop, host.network.page_link(), "Ann")
         page.on("websocket", lambda socket: urls.append(socket.url))
-        with PersonBook.opened(host.folder.people_file) as book:
+        with PeopleStore.opened(host.folder.people_file) as book:
             ann = book.named("Ann")
         shows(page, "#compute-status", "The organizer has to confirm you")
         host.network.confirm_people("Ann")

@@ -18,7 +18,7 @@ from playwright.async_api import Page, Route, WebSocketRoute, async_playwright, 
 from harness import scripted_browsers
 from harness.scripted_browsers import JOB_ID, RATE, Served, SlowModel, served
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import Work
+from hydra_node.gateway.pay.ledger import GradientWork
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.browser_job import program, samples
 from tests.support.home_link import HomeLink
@@ -308,7 +308,7 @@ async def test_a_stranger_needs_an_invitation_which_a_tap_redeems_for_one_key(ph
         await page.reload()
         await expect(page.get_by_text("You have an invitation")).to_be_visible(timeout=TIMEOUT_MS)
         with gateway.ledger.transaction() as db:
-            assert invitations.listed(db)[0].state is invitations.InvitationState.UNUSED
+            assert invitations.list_all(db)[0].state is invitations.InvitationState.UNUSED
         await phone.tap("Start computing")
         await phone.shows("#compute-status", "Waiting for samples")
         await phone.tap("Stop computing")
@@ -328,8 +328,8 @@ async def test_a_visitor_sees_its_pay_from_certification_to_transfer(phone: Phon
         await phone.tap("Start computing")
         await phone.shows("#compute-status", "Waiting for samples")
 
-        wage = ledger.books()[JOB_ID].terms.wage(1000)
-        ledger.record(JOB_ID, 0, Work({signer: 1000}))
+        wage = ledger.payrolls()[JOB_ID].terms.wage(1000)
+        ledger.record(JOB_ID, 0, GradientWork({signer: 1000}))
         ledger.certify(JOB_ID, {0: 1000})
         await phone.shows("#compute-account", f"Due when the job ends{wage / 1e18:g} HYDRA")
         ledger.close_job(JOB_ID, 1, 1000 * RATE)

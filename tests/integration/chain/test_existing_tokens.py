@@ -21,7 +21,7 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.errors import InvalidOptionError
-from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work, ledger_path
+from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, WageTerms, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.roles.participant.account import require_tokens
@@ -119,13 +119,13 @@ def test_a_public_chain_gets_neither_the_devnets_reward_nor_its_advice(client: C
 
 def test_a_blocked_browser_holds_up_nobody_and_is_paid_once_unblocked(client: ChainClient, tmp_path: Path) -> None:
     browsers = [Wallet.create().address.lower() for _ in range(3)]
-    with PayoutBook.opened(ledger_path(client, tmp_path)) as ledger:
+    with BrowserLedger.opened(ledger_path(client, tmp_path)) as ledger:
         ledger.open_job(1, WageTerms(USDC, commission=0))
-        ledger.record(1, 0, Work(dict.fromkeys(browsers, 1)))
+        ledger.record(1, 0, GradientWork(dict.fromkeys(browsers, 1)))
         ledger.close_job(1, 1, 3 * USDC)
 
     def restart_and_pay() -> list[int]:
-        with PayoutBook.opened(ledger_path(client, tmp_path)) as ledger:
+        with BrowserLedger.opened(ledger_path(client, tmp_path)) as ledger:
             Payouts(client, MagicMock(), ledger, quiet).send_payments()
         return [client.token.balance_of(address) for address in browsers]
 

@@ -9,7 +9,7 @@ from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.graph import Operator
-from hydra_node.gateway.compute.download import Check, prepare_download
+from hydra_node.gateway.compute.download import SelfTestCase, prepare_download
 from tests.support import browser_job
 from tests.support.browser import require_browser
 from tests.support.exact.random_graphs import random_graph
@@ -51,9 +51,9 @@ def test_compiled_chains_agree(expected, monkeypatch):
 def download(expected):
     """A job that has the graphs as its self-test. Each runs in the memory that the previous ones have left behind."""
 
-    def check(seed: int) -> Check:
+    def check(seed: int) -> SelfTestCase:
         graph, inputs, frozen = random_graph(seed)
-        return Check(f"seed {seed}", graph, inputs, frozen, expected[seed], cache_weights=seed % 2 == 0)
+        return SelfTestCase(f"seed {seed}", graph, inputs, frozen, expected[seed], cache_weights=seed % 2 == 0)
 
     return prepare_download(browser_job.program(), map(check, SEEDS))
 

@@ -58,7 +58,7 @@ def browser(number: int = 1) -> ScriptedBrowser:
 async def test_an_invited_browser_is_paid(scene: Scene) -> None:
     phone, ledger, at = scene.invited(), scene.gateway.ledger, (scene.http, scene.gateway.url)
     async with in_background(phone.work(await phone.connect(*at))):
-        await scene.train_until(lambda: ledger.books()[JOB_ID].delegated)
+        await scene.train_until(lambda: ledger.payrolls()[JOB_ID].delegated)
     ledger.close_job(JOB_ID, 1, 1000 * RATE)
 
     account = await phone.account(*at)

@@ -13,7 +13,7 @@ import pytest
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.tx.outbox import OutboxEntry
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work, ledger_path
+from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, WageTerms, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
@@ -29,7 +29,7 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 def pay(client: ChainClient, folder: Path) -> None:
-    with PayoutBook.opened(ledger_path(client, folder)) as ledger:
+    with BrowserLedger.opened(ledger_path(client, folder)) as ledger:
         Payouts(client, MagicMock(), ledger, quiet).send_payments()
 
 
@@ -54,9 +54,9 @@ def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: W
     world.fund("gateway")
     client = world.client("gateway")
     accepted = SAMPLES | {LIAR: 50, DUST: 1}
-    with PayoutBook.opened(ledger_path(client, world.folder), min_payout=HYDRA) as ledger:
+    with BrowserLedger.opened(ledger_path(client, world.folder), min_payout=HYDRA) as ledger:
         ledger.open_job(JOB, WageTerms(HYDRA, commission=5000))
-        ledger.record(JOB, 0, Work(accepted))
+        ledger.record(JOB, 0, GradientWork(accepted))
         ledger.ban(JOB, [LIAR])
         ledger.close_job(JOB, 1, 1000 * HYDRA)
     before = client.token.balance_of(client.address)
@@ -77,7 +77,7 @@ def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: W
     due = {address: samples * HYDRA // 2 for address, samples in SAMPLES.items()}
     assert {address: client.token.balance_of(address) for address in due} == due
     assert client.token.balance_of(client.address) == before - sum(due.values())
-    with PayoutBook.opened(ledger_path(client, world.folder)) as ledger:
+    with BrowserLedger.opened(ledger_path(client, world.folder)) as ledger:
         assert {address: ledger.statement(address).account.paid for address in due} == due
 
 

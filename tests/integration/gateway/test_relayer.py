@@ -14,7 +14,7 @@ from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.gateway.data.budget import Cost, RationedRelayer, UnsignedUpload
+from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts, UnsignedUpload
 from hydra_node.gateway.data.relayer import DAY_SECONDS
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.gateway.service import GatewayOptions
@@ -34,7 +34,7 @@ from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, World, eventually, quiet, running_world
 
 pytestmark = pytest.mark.slow
-AMPLE = Cost(1000 * HYDRA, 10**19, 2**30)
+AMPLE = ResourceAmounts(1000 * HYDRA, 10**19, 2**30)
 
 
 @dataclass
@@ -44,14 +44,14 @@ class Scene:
     client: ChainClient
     campaign: int
 
-    def draft(self, relayer: RationedRelayer, number: int, *, data: int = 0) -> UnsignedUpload:
+    def draft(self, relayer: BudgetedRelayer, number: int, *, data: int = 0) -> UnsignedUpload:
         found = [raw_item(bytes([data or number, index] * 32), 0) for index in range(12)]
         return relayer.draft(self.campaign, found, account=phone(number).address, subnet="a")
 
-    async def opened(self, relayer: RationedRelayer) -> None:
+    async def opened(self, relayer: BudgetedRelayer) -> None:
         await eventually(relayer.open_campaigns, "the policy")
 
-    async def reach(self, relayer: RationedRelayer, stage: str) -> None:
+    async def reach(self, relayer: BudgetedRelayer, stage: str) -> None:
         await eventually(
             lambda: {relayer.status(each)["stage"] for each in relayer.submissions.values()} == {stage}, stage, 60
         )
@@ -61,7 +61,7 @@ def phone(number: int) -> Wallet:
     return Wallet.from_key(bytes([number]) * 32)
 
 
-def accept(relayer: RationedRelayer, draft: UnsignedUpload, signer: int) -> None:
+def accept(relayer: BudgetedRelayer, draft: UnsignedUpload, signer: int) -> None:
     relayer.accept(draft, phone(signer).sign_typed_data(draft.authorization))
 
 
@@ -81,7 +81,7 @@ async def scene(world: World) -> AsyncIterator[Scene]:
 async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scene) -> None:
     client, budget = scene.client, AMPLE._replace(tokens=40 * HYDRA)
     before = client.token.balance_of(client.address)
-    async with RationedRelayer(scene.host, client, budget).running() as relayer:
+    async with BudgetedRelayer(scene.host, client, budget).running() as relayer:
         await scene.opened(relayer)
         drafts = [await asyncio.to_thread(scene.draft, relayer, number) for number in range(1, 13)]
         requests = [asyncio.to_thread(accept, relayer, each, number) for number, each in enumerate(drafts, 1)]
@@ -90,7 +90,7 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
         await scene.reach(relayer, "revealed")
     spent = before - client.token.balance_of(client.address)
     assert 0 < spent <= budget.tokens // 4
-    async with RationedRelayer(scene.host, client, budget._replace(tokens=4 * spent)).running() as relayer:
+    async with BudgetedRelayer(scene.host, client, budget._replace(tokens=4 * spent)).running() as relayer:
         await scene.opened(relayer)
         with pytest.raises(RelayRefusedError, match="token budget"):
             await asyncio.to_thread(scene.draft, relayer, 20)
@@ -122,7 +122,7 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
 
 
 async def test_a_revoked_submission_is_erased_and_may_be_sent_again(scene: Scene) -> None:
-    async with RationedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
         draft = scene.draft(relayer, 1)
         await asyncio.to_thread(accept, relayer, draft, 1)
@@ -137,7 +137,7 @@ async def test_a_revoked_submission_is_erased_and_may_be_sent_again(scene: Scene
 
 async def test_withdrawing_does_not_renew_an_invitation_without_end(scene: Scene) -> None:
     await asyncio.to_thread(invite, scene.world.client("sponsor"), scene.campaign, [phone(1).address], 12)
-    async with RationedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
         for _ in range(2):
             draft = scene.draft(relayer, 1)
@@ -153,7 +153,7 @@ async def test_withdrawing_does_not_renew_an_invitation_without_end(scene: Scene
 
 async def test_fees_are_not_paid_with_the_browsers_money(scene: Scene) -> None:
     balance = scene.client.token.balance_of(scene.client.address)
-    async with RationedRelayer(scene.host, scene.client, AMPLE, owed=lambda: balance).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE, owed=lambda: balance).running() as relayer:
         await scene.opened(relayer)
         with pytest.raises(RelayRefusedError, match="short of tokens"):
             await asyncio.to_thread(scene.draft, relayer, 1)
@@ -161,14 +161,14 @@ async def test_fees_are_not_paid_with_the_browsers_money(scene: Scene) -> None:
 
 @pytest.mark.smoke
 async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
-    async with RationedRelayer(scene.host, scene.client, AMPLE, [scene.campaign + 1]).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE, [scene.campaign + 1]).running() as relayer:
         with pytest.raises(RelayRefusedError, match="not accepting"):
             scene.draft(relayer, 1)
-    async with RationedRelayer(scene.host, scene.client, AMPLE._replace(gas=1)).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE._replace(gas=1)).running() as relayer:
         await scene.opened(relayer)
         with pytest.raises(RelayRefusedError, match="gas budget"):
             scene.draft(relayer, 1)
-    async with RationedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
         first, second, pins = scene.draft(relayer, 1), scene.draft(relayer, 1, data=2), scene.host.store.pins()
         again = scene.draft(relayer, 1)
@@ -184,7 +184,7 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
 
     stored = relayer.submissions[first.submission.id]
     commit_for(scene.world.client("sponsor"), scene.campaign, stored.account, stored.lot, stored.signature)
-    async with RationedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
         with pytest.raises(RelayRefusedError, match="out of date"):
             accept(relayer, second, signer=1)
         await scene.reach(relayer, "revealed")
@@ -192,7 +192,7 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
 
 async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scene) -> None:
     attacker = scene.world.client("sponsor")
-    async with RationedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
     found = [raw_item(bytes([1, index] * 32), 0) for index in range(12)]
     draft = relayer.draft(scene.campaign, found, account=attacker.address, subnet="a")
@@ -203,7 +203,7 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
         decoy = attacker.submissions.commit(scene.campaign, draft.submission.lot, 10 * HYDRA).event(Committed)
     own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.lot, signature)
     attacker.submissions.revoke(decoy.submission_id)
-    async with RationedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.reach(relayer, "revealed")
     assert scene.client.history.find(Revealed, submission_id=own)
 
@@ -223,7 +223,7 @@ async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it
         sender = {"account": phone(number).address, "subnet": str(number)}
         accept(relayer, relayer.draft(campaign, found, **sender), number)
 
-    async with RationedRelayer(scene.host, scene.client, budget, [campaign]).running() as relayer:
+    async with BudgetedRelayer(scene.host, scene.client, budget, [campaign]).running() as relayer:
         await scene.opened(relayer)
         for number in range(1, 6):
             await asyncio.to_thread(submit, number, 20)

@@ -18,7 +18,7 @@ from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.events import Joined, Notice, Topic
 from hydra_node.gateway.compute import routes, tabs
 from hydra_node.gateway.pay.ledger import GatewayAccount
-from hydra_node.gateway.people.book import Person, PersonBook, PersonState
+from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.p2p.tasks import in_background
 from tests.support.browser_job import program, samples
@@ -36,7 +36,7 @@ class FaultyModel(FlatModel):
 @dataclass
 class Scene:
     gateway: Served
-    book: PersonBook
+    book: PeopleStore
     http: aiohttp.ClientSession
     model: FlatModel
     opened_tabs: int = 0
@@ -79,7 +79,7 @@ class Scene:
 
 @pytest.fixture
 async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
-    with PersonBook.opened(tmp_path / "people.sqlite") as book:
+    with PeopleStore.opened(tmp_path / "people.sqlite") as book:
         async with served(PROGRAM, tmp_path, book) as gateway, aiohttp.ClientSession() as http:
             yield Scene(gateway, book, http, SlowModel.of(PROGRAM))
 
@@ -90,7 +90,7 @@ async def test_the_tabs_of_one_person_are_credited_to_that_person_in_full(scene:
         await scene.train_until(lambda: scene.account(ann).samples > len(DATA))
         assert not first.closed and not second.closed
     ledger = scene.gateway.ledger
-    delegated = ledger.books()[JOB_ID].delegated
+    delegated = ledger.payrolls()[JOB_ID].delegated
     ledger.close_job(JOB_ID, 1, 10**6 * RATE)
 
     assert [(each.signer, each.wei) for each in ledger.payments()] == [(ann.account.lower(), delegated * RATE)]

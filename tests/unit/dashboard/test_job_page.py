@@ -26,7 +26,7 @@ from hydra_node.evaluation.results import Baseline
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.protocol.learning_curve import StepMetrics
-from hydra_node.web.cache import DocumentCache, Loaded
+from hydra_node.web.cache import CachedDocument, DocumentCache
 from tests.support.events import make_event
 from tests.unit.dashboard import test_pages
 from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, snapshot
@@ -37,14 +37,16 @@ def certified(step: int, at: int) -> ContractEvent:
     return make_event(Certified, job_id=1, launch=1, certificate=certificate, block=at, timestamp=at)
 
 
-def training_page(later: list[ContractEvent], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
+def training_page(
+    later: list[ContractEvent], now: int, load: Any = lambda *_: CachedDocument(), result: Any = None
+) -> Any:
     """Return the page of a job of 1,000 steps that began at time 100, given its later events."""
     seen = snapshot(
         make_event(Restarted, job_id=1, number=1, step=0, launch=Launch([ADA, BOB], [], 0)),
         *later,
         make_event(JobUpdated, job_id=1, job=test_pages.job()),
         now=now,
-        load=lambda read, *args: Loaded() if read is _read_spec else load(read, *args),
+        load=lambda read, *args: CachedDocument() if read is _read_spec else load(read, *args),
     )
     seen.projection.jobs[1], seen.projection.trainings[1] = (
         test_pages.job(Kind.TRAINING, work_end=5000, window=600),
@@ -82,7 +84,7 @@ def test_a_titled_job_without_accuracy() -> None:
     seen = snapshot(
         certified(4, 200),
         run_of=lambda _: SimpleNamespace(curve=lambda: curve),
-        load=lambda read, *_: Loaded(spec if read is _read_spec else segment),
+        load=lambda read, *_: CachedDocument(spec if read is _read_spec else segment),
         projection=Projection({1: test_pages.job(Kind.TRAINING, validator_fee=7)}, trainings={1: TRAINING}),
     )
     for page in (pages.job_page(seen, 1), pages.overview(seen)["jobs"][0]):
@@ -123,9 +125,9 @@ def test_unavailable_documents_do_not_starve_a_new_one(monkeypatch: pytest.Monke
 def test_a_long_job_causes_few_fetches() -> None:
     fetched = []
 
-    def load(_read: object, certification: Certification) -> Loaded:
+    def load(_read: object, certification: Certification) -> CachedDocument:
         fetched.append(certification)
-        return Loaded([StepMetrics(certification.first_step, 500_000)])
+        return CachedDocument([StepMetrics(certification.first_step, 500_000)])
 
     curves = training_page([certified(step, 200 + step) for step in range(1, 901)], 2000, load)["curves"]
     assert len(fetched) <= 33 and curves["loss"][-1] == (900, 0.5)

@@ -26,7 +26,7 @@ from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.view import ChainView
 from hydra_node.evaluation.curve import ValidationCurve
-from hydra_node.web.cache import Loaded
+from hydra_node.web.cache import CachedDocument
 from tests.support.events import FakeHistory, make_event
 
 HYDRA = 10**18
@@ -62,7 +62,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "now": now,
         "history": FakeHistory(*history, committed, *events),
         "projection": held,
-        "load": lambda *_: Loaded(),
+        "load": lambda *_: CachedDocument(),
         "wallets": {ADA: "ada"},
         "names": {},
         "reviews": MagicMock(delivery=lambda _: None),

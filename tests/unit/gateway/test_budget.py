@@ -4,13 +4,13 @@ import contextlib
 
 import pytest
 
-from hydra_node.gateway.data.budget import BudgetCharge, Cost, admit
+from hydra_node.gateway.data.budget import BudgetCharge, ResourceAmounts, admit
 from hydra_node.gateway.data.uploads import RelayRefusedError
 
-BUDGET = Cost(100, 100, 100)
+BUDGET = ResourceAmounts(100, 100, 100)
 
 
-def flood(subnets: int, cost: Cost) -> list[BudgetCharge]:
+def flood(subnets: int, cost: ResourceAmounts) -> list[BudgetCharge]:
     """Return the charges after each subnet has submitted until it was refused."""
     charges: list[BudgetCharge] = []
     for subnet in range(subnets):
@@ -21,8 +21,11 @@ def flood(subnets: int, cost: Cost) -> list[BudgetCharge]:
     return charges
 
 
-@pytest.mark.parametrize(("name", "cost"), [("token", Cost(1, 0, 0)), ("gas", Cost(0, 1, 0)), ("disk", Cost(0, 0, 1))])
-def test_floods_leave_room_for_others_and_never_exceed_the_budget(name: str, cost: Cost) -> None:
+@pytest.mark.parametrize(
+    ("name", "cost"),
+    [("token", ResourceAmounts(1, 0, 0)), ("gas", ResourceAmounts(0, 1, 0)), ("disk", ResourceAmounts(0, 0, 1))],
+)
+def test_floods_leave_room_for_others_and_never_exceed_the_budget(name: str, cost: ResourceAmounts) -> None:
     assert len(flood(1, cost)) == 25
     admit(BUDGET, flood(12, cost), BudgetCharge("honest", cost))
     charges = flood(30, cost)
@@ -32,4 +35,4 @@ def test_floods_leave_room_for_others_and_never_exceed_the_budget(name: str, cos
 
 
 def test_one_expensive_campaign_cannot_take_the_budget() -> None:
-    assert flood(1, Cost(26, 0, 0)) == []
+    assert flood(1, ResourceAmounts(26, 0, 0)) == []

@@ -13,7 +13,7 @@ from harness.virtual_phones import account_of, invite
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.gateway.pay import payouts
-from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work
+from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, WageTerms
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol import settlements
@@ -56,15 +56,15 @@ def history() -> History:
 
 
 @pytest.fixture
-def ledger() -> Iterator[PayoutBook]:
-    with PayoutBook.opened(None) as opened:
+def ledger() -> Iterator[BrowserLedger]:
+    with BrowserLedger.opened(None) as opened:
         opened.open_job(JOB, TERMS)
-        opened.record(JOB, 0, Work({ANN: 10, EVE: 10}))
+        opened.record(JOB, 0, GradientWork({ANN: 10, EVE: 10}))
         yield opened
 
 
 @pytest.fixture
-def gateway(history: History, ledger: PayoutBook, monkeypatch: pytest.MonkeyPatch) -> payouts.Payouts:
+def gateway(history: History, ledger: BrowserLedger, monkeypatch: pytest.MonkeyPatch) -> payouts.Payouts:
     def trace(*arguments: object) -> set[str]:
         if arguments[-1] != "proof":
             raise StorageError("the accuser withholds this file")
@@ -79,7 +79,9 @@ def gateway(history: History, ledger: PayoutBook, monkeypatch: pytest.MonkeyPatc
     return payouts.Payouts(client, MagicMock(peer_id=PEER), ledger, MagicMock())
 
 
-def test_only_the_file_that_convicted_matters(history: History, ledger: PayoutBook, gateway: payouts.Payouts) -> None:
+def test_only_the_file_that_convicted_matters(
+    history: History, ledger: BrowserLedger, gateway: payouts.Payouts
+) -> None:
     history.add(events.Accused, number=0, cid="withheld")
     history.convict(1, "earlier", "0xother")
     history.convict(2, "proof", WALLET)
@@ -89,18 +91,18 @@ def test_only_the_file_that_convicted_matters(history: History, ledger: PayoutBo
     assert [(payment.signer, payment.wei) for payment in ledger.payments()] == [(ANN, 90)]
 
 
-def test_wages_wait_until_the_end_is_final(history: History, ledger: PayoutBook, gateway: payouts.Payouts) -> None:
+def test_wages_wait_until_the_end_is_final(history: History, ledger: BrowserLedger, gateway: payouts.Payouts) -> None:
     history.end()
     history.leave_unconfirmed(2)
     gateway.follow_jobs()
-    assert JOB in ledger.books()
+    assert JOB in ledger.payrolls()
     history.leave_unconfirmed(0)
     gateway.follow_jobs()
-    assert not ledger.books()
+    assert not ledger.payrolls()
 
 
 def test_a_trace_bars_the_liar_and_clears_the_others(
-    history: History, ledger: PayoutBook, gateway: payouts.Payouts
+    history: History, ledger: BrowserLedger, gateway: payouts.Payouts
 ) -> None:
     guests = {ANN, EVE, account_of(3)}
     for guest in guests:
@@ -117,10 +119,10 @@ def test_a_trace_bars_the_liar_and_clears_the_others(
 
 
 def test_a_repeated_last_step_is_paid_once(
-    history: History, ledger: PayoutBook, gateway: payouts.Payouts, monkeypatch: pytest.MonkeyPatch
+    history: History, ledger: BrowserLedger, gateway: payouts.Payouts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for _ in range(9):
-        ledger.record(JOB, 0, Work({ANN: 10, EVE: 10}))
+        ledger.record(JOB, 0, GradientWork({ANN: 10, EVE: 10}))
     step = SimpleNamespace(record=SimpleNamespace(step=0, contributors=[PEER], samples=[20]))
     monkeypatch.setattr(payouts, "fetch_segment", lambda *_: [step])
     history.add(events.Certified, certificate=SimpleNamespace(step=1))
@@ -129,7 +131,7 @@ def test_a_repeated_last_step_is_paid_once(
     assert sum(payment.wei for payment in ledger.payments()) == TERMS.wage(20)
 
 
-def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: PayoutBook, gateway: payouts.Payouts) -> None:
+def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: BrowserLedger, gateway: payouts.Payouts) -> None:
     client = MagicMock(history=FakeHistory())
     client.token.balance_of.return_value = 200
     client.stakes.account_of.return_value = SimpleNamespace(active=5, allocated=0)
@@ -143,7 +145,7 @@ def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: PayoutBook
     assert options.planned_stake(client) == 25, "savings"
     ledger.min_payout = 1
     ledger.open_job(NEXT_JOB, TERMS)
-    ledger.record(NEXT_JOB, 0, Work({ANN: 10}))
+    ledger.record(NEXT_JOB, 0, GradientWork({ANN: 10}))
     ledger.close_job(NEXT_JOB, 0, 0)
     assert ledger.payments()
     assert options.planned_stake(client) == 25, "a payment that is due"

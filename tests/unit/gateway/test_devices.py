@@ -9,7 +9,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.errors import HydraError
 from hydra_node.gateway import devices
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook
+from hydra_node.gateway.pay.ledger import BrowserLedger
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def test_a_wallet_without_a_gateway_is_refused_before_any_question(client: Magic
 def test_links_that_no_phone_can_open_get_a_warning(
     client: MagicMock, tmp_path: Path, host: str, warnings: int
 ) -> None:
-    with PayoutBook.opened(tmp_path / "ledger.sqlite") as ledger, ledger.transaction() as db:
+    with BrowserLedger.opened(tmp_path / "ledger.sqlite") as ledger, ledger.transaction() as db:
         invitations.remember_page(db, f"http://{host}:8480/")
     devices.GatewayDevices(client).invite()
     assert client.session.note.call_count == warnings

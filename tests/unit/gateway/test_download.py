@@ -8,7 +8,7 @@ from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.compute.exact.weights import Encoding, encode
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.gateway.compute.download import prepare_download
-from hydra_node.gateway.compute.image import Image
+from hydra_node.gateway.compute.image import MemoryImage
 from scripts import webassembly
 from tests.support import browser_job
 
@@ -31,7 +31,7 @@ def test_graphs_share_one_copy_of_a_weight_in_its_own_encoding(encoding):
         )
         return Graph.checked([table, index, found], {"first": View(2, (), (), 0)})
 
-    image = Image()
+    image = MemoryImage()
     total = image.reserve(4).address
     image.add_graphs([lookup(1), lookup(2)], {"table": weight}, {}, {"first": total}, cache_weights=False)
     sent = sum(len(data) for _, data in (*image.large_weights, *image.bundles))

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from harness.virtual_phones import account_of, invite
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, WageTerms, Work
+from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, UncheckedResult, WageTerms
 
 RATE, WAGE = 10, 9
 TERMS = WageTerms(RATE, commission=1000)
@@ -18,35 +18,35 @@ ANN, EVE = account_of(1), account_of(2)
 
 
 @pytest.fixture
-def ledger() -> Iterator[PayoutBook]:
-    with PayoutBook.opened(None) as opened:
+def ledger() -> Iterator[BrowserLedger]:
+    with BrowserLedger.opened(None) as opened:
         yield opened
 
 
-def work(ledger: PayoutBook, job_id: int, who: str, samples: int) -> None:
+def work(ledger: BrowserLedger, job_id: int, who: str, samples: int) -> None:
     """Have a browser compute a certified step."""
     ledger.open_job(job_id, TERMS)
-    ledger.record(job_id, 0, Work({who: samples}))
+    ledger.record(job_id, 0, GradientWork({who: samples}))
     ledger.certify(job_id, {0: samples})
 
 
-def whole_job(ledger: PayoutBook, job_id: int, who: str, samples: int) -> None:
+def whole_job(ledger: BrowserLedger, job_id: int, who: str, samples: int) -> None:
     work(ledger, job_id, who, samples)
     ledger.close_job(job_id, 1, samples * RATE)
 
 
-def due(ledger: PayoutBook) -> int:
+def due(ledger: BrowserLedger) -> int:
     return sum(payment.wei for payment in ledger.payments())
 
 
-def test_wages_are_sent_in_full_when_their_job_ends(ledger: PayoutBook) -> None:
+def test_wages_are_sent_in_full_when_their_job_ends(ledger: BrowserLedger) -> None:
     work(ledger, 1, ANN, 60)
     assert (ledger.statement(ANN).certified, due(ledger)) == (540, 0)
     ledger.close_job(1, 1, 60 * RATE)
     assert (ledger.saved(), due(ledger)) == (0, 540)
 
 
-def test_pay_that_is_not_worth_the_gas_is_sent_with_the_next(ledger: PayoutBook) -> None:
+def test_pay_that_is_not_worth_the_gas_is_sent_with_the_next(ledger: BrowserLedger) -> None:
     ledger.min_payout = 100
     whole_job(ledger, 1, ANN, 10)
     assert (ledger.saved(), due(ledger)) == (90, 0)
@@ -54,17 +54,17 @@ def test_pay_that_is_not_worth_the_gas_is_sent_with_the_next(ledger: PayoutBook)
     assert (ledger.saved(), due(ledger)) == (0, 180)
 
 
-def test_only_certified_work_is_paid_and_a_step_is_paid_once(ledger: PayoutBook) -> None:
+def test_only_certified_work_is_paid_and_a_step_is_paid_once(ledger: BrowserLedger) -> None:
     ledger.open_job(1, TERMS)
     for step in (0, 0, 0, 1, 2):
-        ledger.record(1, step, Work({EVE: 10}))
+        ledger.record(1, step, GradientWork({EVE: 10}))
     assert ledger.statement(EVE).certified == 0
     ledger.certify(1, {0: 10, 1: 0})
     assert ledger.statement(EVE).certified == 10 * WAGE
     assert ledger.close_job(1, paid_steps=2, earned=10 * RATE).wages == 10 * WAGE
 
 
-def test_a_liar_loses_the_pay_of_that_job_and_no_new_link_admits_it(ledger: PayoutBook) -> None:
+def test_a_liar_loses_the_pay_of_that_job_and_no_new_link_admits_it(ledger: BrowserLedger) -> None:
     invite(ledger, EVE)
     work(ledger, 1, EVE, 100)
     work(ledger, 2, EVE, 10)
@@ -85,13 +85,13 @@ ACTIONS = st.tuples(
 
 @given(st.lists(ACTIONS, min_size=10, max_size=40))
 def test_every_wei_of_wages_is_saved_or_sent(actions: list[tuple[str, int, str, int]]) -> None:
-    with PayoutBook.opened(None, min_payout=50) as ledger:
+    with BrowserLedger.opened(None, min_payout=50) as ledger:
         owed = 0
         for action, job_id, who, amount in [*actions, ("close", 1, ANN, 100), ("close", 2, ANN, 100)]:
             ledger.open_job(job_id, TERMS)
             match action:
                 case "work":
-                    ledger.record(job_id, amount % 3, Work({who: amount}))
+                    ledger.record(job_id, amount % 3, GradientWork({who: amount}))
                 case "certify":
                     ledger.certify(job_id, {amount % 3: amount})
                 case "ban":
@@ -103,7 +103,7 @@ def test_every_wei_of_wages_is_saved_or_sent(actions: list[tuple[str, int, str, 
         assert ledger.saved() + due(ledger) == owed
 
 
-def test_an_invitation_serves_one_key_until_it_is_revoked(ledger: PayoutBook) -> None:
+def test_an_invitation_serves_one_key_until_it_is_revoked(ledger: BrowserLedger) -> None:
     with ledger.transaction() as db:
         invitations.remember_page(db, "https://example.org/")
         used, withdrawn = (invitations.create(db).link.partition("=")[2] for _ in range(2))
@@ -119,7 +119,7 @@ def test_an_invitation_serves_one_key_until_it_is_revoked(ledger: PayoutBook) ->
     assert not ledger.invited([ANN])
 
 
-def test_a_revoked_device_is_a_stranger_even_if_it_has_opened_two_links(ledger: PayoutBook) -> None:
+def test_a_revoked_device_is_a_stranger_even_if_it_has_opened_two_links(ledger: BrowserLedger) -> None:
     invite(ledger, ANN)
     invite(ledger, ANN)
     with ledger.transaction() as db:
@@ -130,12 +130,12 @@ def test_a_revoked_device_is_a_stranger_even_if_it_has_opened_two_links(ledger: 
 def test_a_reopened_ledger_keeps_its_terms_its_digests_and_its_bans(tmp_path: Path) -> None:
     path = tmp_path / "ledgers" / "ledger.sqlite"
     terms = WageTerms(10**30 + 1, 1000)
-    signed = Unchecked(EVE, b"inputs", "0x01")
-    with PayoutBook.opened(path) as ledger:
+    signed = UncheckedResult(EVE, b"inputs", "0x01")
+    with BrowserLedger.opened(path) as ledger:
         ledger.open_job(1, terms)
-        ledger.record(1, 7, Work({EVE: 5}, [signed]))
+        ledger.record(1, 7, GradientWork({EVE: 5}, [signed]))
         ledger.ban(1, [EVE])
-    with PayoutBook.opened(path) as ledger:
+    with BrowserLedger.opened(path) as ledger:
         assert ledger.open_job(1, TERMS) == terms
         assert ledger.unchecked(1, 7) == [signed]
         assert ledger.statement(EVE).account.is_banned

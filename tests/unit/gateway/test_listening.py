@@ -16,7 +16,7 @@ from hydra_node.chain.bindings.events import Committed, JobOpened, Revealed, Rev
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people import listening
-from hydra_node.gateway.people.book import Person, PersonBook, PersonState
+from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.p2p.admission import MemberEntry
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.transport.frames import Message
@@ -265,7 +265,7 @@ async def test_another_member_can_be_neither_the_sponsor_nor_the_page(campaign: 
 class Page:
     campaign: Campaign
     api: listening.ListeningApi
-    book: PersonBook
+    book: PeopleStore
 
     def join(self, name: str, state: PersonState = PersonState.CONFIRMED) -> Person:
         self.book.set_state([self.book.join(name, 1, 10)], state)
@@ -279,7 +279,7 @@ class Page:
 def page(campaign: Campaign, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Page]:
     monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
     host = Mock(ipfs=Mock(cat=lambda cid, *_, **__: items.pack(campaign.delivery.read(str(cid)))))
-    with PersonBook.opened(tmp_path / "people.sqlite") as book:
+    with PeopleStore.opened(tmp_path / "people.sqlite") as book:
         yield Page(campaign, listening.ListeningApi(host, Mock(history=campaign.history), campaign.page, book), book)
 
 

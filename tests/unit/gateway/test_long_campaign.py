@@ -23,8 +23,8 @@ from hydra_node.chain.events.logs import LogDecoder, LogRecord
 from hydra_node.daemon.duties import DutyList
 from hydra_node.gateway.data import budget
 from hydra_node.gateway.data import relayer as module
-from hydra_node.gateway.data.budget import Cost, RationedRelayer
-from hydra_node.gateway.data.relayer import DAY_SECONDS, REVISITED_PER_TICK, Relayed
+from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts
+from hydra_node.gateway.data.relayer import DAY_SECONDS, REVISITED_PER_TICK, RelayedSubmission
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue
@@ -41,11 +41,11 @@ def person(number: int) -> str:
     return to_checksum_address(f"0x{number + 1:040x}")
 
 
-def record(number: int, people: int) -> Relayed:
+def record(number: int, people: int) -> RelayedSubmission:
     """Return the page's record of the submission with this number, which counts from 0."""
     cid, account = str(Cid.of(Multicodec.RAW, b"%d" % number)), person(number % people)
     opening = (bytes(32), ITEMS, cid, bytes(32), number.to_bytes(32))
-    return Relayed(*opening, f"id{number}", CAMPAIGN, account, 100, 0, "school", account)
+    return RelayedSubmission(*opening, f"id{number}", CAMPAIGN, account, 100, 0, "school", account)
 
 
 class Page:
@@ -81,7 +81,7 @@ class Page:
         self.client.submissions.intake.return_value = MagicMock(submissions=count, item_count=ITEMS * count)
         self.client.rpc.balance_of.return_value = self.client.token.balance_of.return_value = 10**30
         self.host = MagicMock(directory=folder)
-        self.relayer = RationedRelayer(self.host, self.client, Cost(10**30, 10**30, 4 * 100 * (count + 1)))
+        self.relayer = BudgetedRelayer(self.host, self.client, ResourceAmounts(10**30, 10**30, 4 * 100 * (count + 1)))
         self.relayer._store = MagicMock(pending=lambda: {each.id: asdict(each) for each in self.records})
         self.relayer._load()
 

@@ -17,10 +17,10 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import uploads
 from hydra_node.gateway.people import relayer as people_relayer
-from hydra_node.gateway.people.access import AccessApi, ClassCode, HostedPeople
-from hydra_node.gateway.people.book import PersonBook, PersonState
+from hydra_node.gateway.people.access import AccessApi, GroupCode, HostedPeople
 from hydra_node.gateway.people.relayer import PeopleRelayer, largest_share
 from hydra_node.gateway.people.routes import PeopleDataApi
+from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.server import Gateway
 from hydra_node.protocol.campaigns.budget_queue import IntakeTotals
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -38,8 +38,8 @@ UPLOAD = uploads.HEADER.pack(0, len(ITEM)) + ITEM
 
 
 @pytest.fixture
-def book(tmp_path: Path) -> Iterator[PersonBook]:
-    with PersonBook.opened(tmp_path / "people.sqlite") as opened:
+def book(tmp_path: Path) -> Iterator[PeopleStore]:
+    with PeopleStore.opened(tmp_path / "people.sqlite") as opened:
         yield opened
 
 
@@ -68,8 +68,8 @@ class Page:
 
 
 @pytest.fixture
-async def page(book: PersonBook, tmp_path: Path) -> AsyncIterator[Page]:
-    people = HostedPeople(book, {CODE: ClassCode(1, PLACES)}.get, Wallet.create())
+async def page(book: PeopleStore, tmp_path: Path) -> AsyncIterator[Page]:
+    people = HostedPeople(book, {CODE: GroupCode(1, PLACES)}.get, Wallet.create())
     relayer = MagicMock(policy=lambda _: POLICY, prompts=lambda _: None)
     relayer.submit.return_value = MagicMock(id="1", commitment=bytes(32))
     gateway = Gateway(PeopleDataApi(relayer, book, tmp_path).routes(), access=AccessApi(people))
@@ -87,12 +87,12 @@ async def refusal(person: ScriptedPerson, path: str, body: bytes | None = None, 
 @pytest.mark.parametrize(
     "name", ["", " ", "12", "=SUM(A1)", "--yes", "Ada\x1b[2J", "Ada\u202eeve", "A" * 41, "A\ud800"]
 )
-def test_a_name_that_could_mislead_the_organizer_is_refused(book: PersonBook, name: str) -> None:
+def test_a_name_that_could_mislead_the_organizer_is_refused(book: PeopleStore, name: str) -> None:
     with pytest.raises(HydraError, match="begins with a letter"):
         book.join(name, 1, PLACES)
 
 
-def test_names_in_any_script_are_kept_and_cannot_be_taken_twice(book: PersonBook) -> None:
+def test_names_in_any_script_are_kept_and_cannot_be_taken_twice(book: PeopleStore) -> None:
     names = ["Adébáyọ̀ Ọlá", "علی\u200cرضا", "李", "ნინო"]
     assert [book.join(name, 1, PLACES).name for name in names] == names
     for copy in ("ADÉBÁYỌ̀  ỌLÁ ", "علیرضا"):
@@ -102,7 +102,7 @@ def test_names_in_any_script_are_kept_and_cannot_be_taken_twice(book: PersonBook
 
 
 @pytest.mark.parametrize("unseen", ["\u034f", "\ufe0f", "\U000e0100", "\u3164", "\u2800", " \u200d"], ids=ascii)
-def test_an_invisible_character_makes_no_new_name(book: PersonBook, unseen: str) -> None:
+def test_an_invisible_character_makes_no_new_name(book: PeopleStore, unseen: str) -> None:
     """Eve's link would otherwise ask Ada "Are you Ada?", and the organizer would confirm a name that shows nothing."""
     book.join("Ada", 1, PLACES)
     with pytest.raises(HydraError, match="taken"):
@@ -111,14 +111,14 @@ def test_an_invisible_character_makes_no_new_name(book: PersonBook, unseen: str)
         book.join(unseen, 1, PLACES)
 
 
-def test_a_code_admits_a_set_number_and_a_removal_frees_no_place(book: PersonBook) -> None:
+def test_a_code_admits_a_set_number_and_a_removal_frees_no_place(book: PeopleStore) -> None:
     book.set_state([book.join("Eve", 1, 2), book.join("Ada", 1, 2)][:1], PersonState.REMOVED)
     with pytest.raises(HydraError, match="as many people as it can"):
         book.join("Eve again", 1, 2)
     assert book.join("Bo", 2, 1).invitation == 2
 
 
-def test_no_secret_or_key_is_in_a_persons_representation(book: PersonBook) -> None:
+def test_no_secret_or_key_is_in_a_persons_representation(book: PeopleStore) -> None:
     person = book.join("Ada", 1, 1)
     assert person.secret not in repr(person) and repr(person.key) not in repr(person)
 
@@ -145,7 +145,7 @@ def test_single_items_of_one_person_leave_submissions_for_the_others(
     assert relayer.room(1, "Ada") == 1000
 
 
-async def test_joining_takes_an_open_code_and_consent(page: Page, book: PersonBook) -> None:
+async def test_joining_takes_an_open_code_and_consent(page: Page, book: PeopleStore) -> None:
     outsider = await page.open(f"person={CODE}")
     for fields, status in [({"code": "0" * 32}, 403), ({"consent": False}, 400), ({"name": 7}, 400)]:
         application = {"code": CODE, "name": "Eve", "consent": True} | fields
@@ -154,7 +154,7 @@ async def test_joining_takes_an_open_code_and_consent(page: Page, book: PersonBo
     assert not book.everybody()
 
 
-async def test_a_replaced_link_is_the_same_person_and_the_old_one_can_do_nothing(page: Page, book: PersonBook) -> None:
+async def test_a_replaced_link_is_the_same_person_and_the_old_one_can_do_nothing(page: Page, book: PeopleStore) -> None:
     thief = await page.join("Ada")
     profile = await thief.ask("/people/me")
     stalled = [await page.begin_upload(thief) for _ in range(web_server.MAX_CALLER_REQUESTS)]
@@ -169,7 +169,7 @@ async def test_a_replaced_link_is_the_same_person_and_the_old_one_can_do_nothing
     assert page.relayer.submit.call_count == 1
 
 
-async def test_a_removed_person_can_only_withdraw(page: Page, book: PersonBook) -> None:
+async def test_a_removed_person_can_only_withdraw(page: Page, book: PeopleStore) -> None:
     eve = await page.join("Eve")
     reader, writer = await page.begin_upload(eve)
     book.set_state([book.named("Eve")], PersonState.REMOVED)
@@ -180,7 +180,7 @@ async def test_a_removed_person_can_only_withdraw(page: Page, book: PersonBook) 
     assert page.relayer.withdraw.called and not page.relayer.submit.called
 
 
-async def test_nobody_lists_the_submissions_of_another_person(page: Page, book: PersonBook) -> None:
+async def test_nobody_lists_the_submissions_of_another_person(page: Page, book: PeopleStore) -> None:
     eve, _ = await page.join("Eve"), await page.join("Ada")
     await eve.ask(f"/data/accounts/{book.named('Ada').account}")
     assert page.relayer.client.history.find.call_args.kwargs["contributor"] == book.named("Eve").account
@@ -208,7 +208,7 @@ async def test_many_names_of_one_phone_leave_places_for_requests(page: Page, mon
     assert (await ada.ask("/data/submissions", UPLOAD, campaign=1))["id"]
 
 
-async def test_a_ticket_from_a_proxys_log_is_no_link(page: Page, book: PersonBook) -> None:
+async def test_a_ticket_from_a_proxys_log_is_no_link(page: Page, book: PeopleStore) -> None:
     """It could otherwise withdraw a submission, or be exchanged for a new ticket again and again."""
     ada = await page.join("Ada")
     book.set_state([book.named("Ada")], PersonState.CONFIRMED)

@@ -18,9 +18,9 @@ from hydra_node.batching.water_filling import Batch
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.compute import pool, schedule
-from hydra_node.gateway.compute.pool import NOT_INVITED, ComputeOptions, Idleness
+from hydra_node.gateway.compute.pool import NOT_INVITED, ComputeOptions, IdleReason
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms, Work
+from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, WageTerms
 from hydra_node.gateway.pay.tracing import find_liars
 from hydra_node.gateway.protocol import result_digest
 from tests.support.browser_job import program, samples
@@ -33,13 +33,13 @@ PHONE = Device()
 
 @dataclass
 class Scene:
-    ledger: PayoutBook
+    ledger: BrowserLedger
     gateway: VirtualGateway
     model: FlatModel
     seconds: list[float] = field(default_factory=list)
 
     @classmethod
-    def of(cls, ledger: PayoutBook, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
+    def of(cls, ledger: BrowserLedger, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
         model = FlatModel.of(program(**spec or {}))
         ledger.open_job(JOB, TERMS)
         return cls(ledger, VirtualGateway(model, ledger, JOB, options=ComputeOptions(**options)), model)
@@ -67,8 +67,8 @@ class Scene:
 
 
 @pytest.fixture
-def ledger() -> Iterator[PayoutBook]:
-    with PayoutBook.opened(None) as opened:
+def ledger() -> Iterator[BrowserLedger]:
+    with BrowserLedger.opened(None) as opened:
         yield opened
 
 
@@ -82,7 +82,7 @@ def double(result: Gradient) -> Gradient:
     return result._replace(vector=2 * result.vector)
 
 
-def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: PayoutBook) -> None:
+def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger)
     fast, slow, distant = map(scene.invited, range(3), (Device(1.0), Device(3.0), Device(1.0, upload=3.0)))
     assert all(scene.train(30))
@@ -91,12 +91,12 @@ def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: Pa
     assert scene.earned(fast) > 2 * max(scene.earned(slow), scene.earned(distant))
     for phone in (fast, slow, distant):
         assert 0 < 0.9 * TERMS.wage(phone.assigned) <= scene.earned(phone) <= TERMS.wage(phone.assigned)
-    book = ledger.books()[JOB]
+    book = ledger.payrolls()[JOB]
     assert 0.02 < book.checked / book.delegated < 0.1
 
 
 @pytest.mark.parametrize("device", [Device(noise=1.5), Device(30.0), Device(upload=20.0), Device(0.0, 0.0, 0.0, 0.0)])
-def test_no_device_lengthens_a_step(ledger: PayoutBook, device: Device) -> None:
+def test_no_device_lengthens_a_step(ledger: BrowserLedger, device: Device) -> None:
     scene = Scene.of(ledger)
     for number in range(15):
         scene.invited(number, device)
@@ -104,7 +104,7 @@ def test_no_device_lengthens_a_step(ledger: PayoutBook, device: Device) -> None:
     assert all(scene.train(8))
 
 
-def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledger: PayoutBook) -> None:
+def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger)
     silent, gone = scene.invited(1), scene.invited(2)
     scene.train(3)
@@ -119,17 +119,17 @@ def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledge
     assert scene.earned(reopened) > earned[1] > 0
 
 
-def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds_up(ledger: PayoutBook) -> None:
+def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds_up(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger)
     phone = scene.invited(1, Device(40.0))
     scene.train(10)
-    assert (phone.assigned, phone.browser.idleness) == (0, Idleness.TOO_SLOW)
+    assert (phone.assigned, phone.browser.idleness) == (0, IdleReason.TOO_SLOW)
     phone.device = PHONE
     scene.train(8)
     assert scene.earned(phone) and not phone.browser.idleness
 
 
-def test_a_revoked_device_gets_no_more_work_and_keeps_its_pay(ledger: PayoutBook) -> None:
+def test_a_revoked_device_gets_no_more_work_and_keeps_its_pay(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger)
     phone = scene.invited(1)
     scene.train(3)
@@ -141,18 +141,18 @@ def test_a_revoked_device_gets_no_more_work_and_keeps_its_pay(ledger: PayoutBook
     assert ledger.close_job(JOB, 5, 10**6).wages == earned > 0
 
 
-def test_a_suspect_cannot_risk_a_second_stake(ledger: PayoutBook) -> None:
+def test_a_suspect_cannot_risk_a_second_stake(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger, check_rate=0.0)
     liar = scene.invited(1)
     liar.behavior = double
     ledger.open_job(JOB + 1, TERMS)
-    ledger.record(JOB + 1, 0, Work({liar.account: 1}))
+    ledger.record(JOB + 1, 0, GradientWork({liar.account: 1}))
     ledger.mark_convicted(JOB + 1)
     assert all(scene.train(4)) and "wrong" in liar.rejected
 
 
 @pytest.mark.parametrize("part", ["vector", "loss", "trace"])
-def test_one_wrong_bit_that_is_checked_earns_nothing_and_changes_nothing(ledger: PayoutBook, part: str) -> None:
+def test_one_wrong_bit_that_is_checked_earns_nothing_and_changes_nothing(ledger: BrowserLedger, part: str) -> None:
     scene = Scene.of(ledger, check_rate=1.0)
     liar = scene.invited(1)
     liar.behavior = partial(flip_last_bit, part=part)
@@ -160,7 +160,9 @@ def test_one_wrong_bit_that_is_checked_earns_nothing_and_changes_nothing(ledger:
     assert "wrong" in liar.rejected and not scene.earned(liar)
 
 
-def test_a_liar_that_is_caught_is_barred_at_once_and_none_of_its_results_stays_in_the_step(ledger: PayoutBook) -> None:
+def test_a_liar_that_is_caught_is_barred_at_once_and_none_of_its_results_stays_in_the_step(
+    ledger: BrowserLedger,
+) -> None:
     scene = Scene.of(ledger, check_rate=0.25)
     liar = scene.invited(1, Device(0.1, 0.1, 0.1))
     scene.train(3)
@@ -175,7 +177,7 @@ def test_a_liar_that_is_caught_is_barred_at_once_and_none_of_its_results_stays_i
     assert all(scene.train(3)) and scene.earned(honest)
 
 
-def test_tracing_names_the_liar_and_nobody_else(ledger: PayoutBook) -> None:
+def test_tracing_names_the_liar_and_nobody_else(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger, check_rate=0.0)
     gateway = scene.gateway
     liar, *_ = (scene.invited(number, Device(1.0, 0.1, 0.1)) for number in range(3))
@@ -193,7 +195,7 @@ def test_tracing_names_the_liar_and_nobody_else(ledger: PayoutBook) -> None:
     assert not find_liars(honest, DATA, ledger.unchecked(JOB, 0)), "a forged state frames somebody"
 
 
-def test_no_result_is_used_that_the_ledger_could_not_record(ledger: PayoutBook) -> None:
+def test_no_result_is_used_that_the_ledger_could_not_record(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger, check_rate=0.0)
     liar = scene.invited(1)
     scene.train(2)
@@ -202,7 +204,7 @@ def test_no_result_is_used_that_the_ledger_could_not_record(ledger: PayoutBook) 
         assert all(scene.train(1))
         assigned = liar.assigned
         assert all(scene.train(3))
-    assert (liar.assigned, liar.browser.idleness) == (assigned, Idleness.NO_LEDGER)
+    assert (liar.assigned, liar.browser.idleness) == (assigned, IdleReason.NO_LEDGER)
 
     earned = scene.earned(liar)
     liar.behavior = lambda result: result
@@ -210,14 +212,14 @@ def test_no_result_is_used_that_the_ledger_could_not_record(ledger: PayoutBook) 
     assert scene.earned(liar) > earned, "a phone must not stop for the night"
 
 
-def test_a_gradient_of_several_waves_has_the_same_bits(ledger: PayoutBook, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_gradient_of_several_waves_has_the_same_bits(ledger: BrowserLedger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "MAX_WAVE", 10)
     scene = Scene.of(ledger)
     phone = scene.invited(1)
     assert all(scene.train(3)) and scene.earned(phone)
 
 
-def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: PayoutBook) -> None:
+def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger, check_rate=0.0)
     phone = scene.invited(1)
     scene.train(2)
@@ -232,7 +234,7 @@ def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: PayoutBoo
     assert all(scene.train(2))
 
 
-def test_a_fast_device_that_falls_silent_does_not_idle_the_others(ledger: PayoutBook) -> None:
+def test_a_fast_device_that_falls_silent_does_not_idle_the_others(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger)
     for number in range(6):
         scene.invited(number)
@@ -244,7 +246,7 @@ def test_a_fast_device_that_falls_silent_does_not_idle_the_others(ledger: Payout
     assert scene.seconds[-1] < 0.6 * ALONE
 
 
-def test_a_gateway_gets_a_share_of_each_step_that_follows_the_speed_of_its_tabs(ledger: PayoutBook) -> None:
+def test_a_gateway_gets_a_share_of_each_step_that_follows_the_speed_of_its_tabs(ledger: BrowserLedger) -> None:
     """A small share leaves tabs no time to deliver, so the gateway could look slow for good."""
     scene = Scene.of(ledger)
     gateway, planner = scene.gateway, BatchPlanner("rl")
@@ -271,6 +273,6 @@ def test_a_gateway_gets_a_share_of_each_step_that_follows_the_speed_of_its_tabs(
 
 
 def test_a_device_that_is_too_slow_for_a_whole_window_gets_short_clips() -> None:
-    four_times_slower = schedule.MeasuredBrowser(schedule.Pace(4.0, 0.0, 0.0), 0.0, has_parameters=True, room=2)
+    four_times_slower = schedule.MeasuredBrowser(schedule.BrowserSpeed(4.0, 0.0, 0.0), 0.0, has_parameters=True, room=2)
     choices = schedule.plan([30, 30, *[1] * 14], [four_times_slower], own_pace=1.0, own_backlog=0.0)
     assert [each.batch for each in choices] == [2, 3]

@@ -68,7 +68,7 @@ async def serving(policy: CampaignPolicy = POLICY, **options: Any) -> AsyncItera
 
     relaying = MagicMock(open_campaigns=lambda: {1: policy}, prompts=lambda _: None, draft=draft, submissions={})
     relaying.policy = partial(relayer.Relayer.policy, relaying)
-    api = routes.DataApi(relaying)
+    api = routes.PublicDataApi(relaying)
     async with (
         server.Gateway([web.get("/subnet", subnet), *api.routes()], **options).running("127.0.0.1", 0) as port,
         aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http,

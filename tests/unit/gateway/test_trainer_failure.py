@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from hydra_node.gateway import service
-from hydra_node.gateway.compute.tabs import CANNOT_TRAIN, LentTabs
+from hydra_node.gateway.compute.tabs import CANNOT_TRAIN, VolunteerTabs
 
 
 async def fail() -> None:
@@ -14,7 +14,7 @@ async def fail() -> None:
 
 async def test_a_hosts_page_goes_on_and_tells_its_tabs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "RESTART_SECONDS", 0.0)
-    tabs, log = LentTabs(Mock(), Mock()), Mock()
+    tabs, log = VolunteerTabs(Mock(), Mock()), Mock()
     await service._train_until_it_ends(fail, Mock(), tabs, tabs.observing(log))
     assert tabs.trouble == CANNOT_TRAIN
     assert "MemoryError" in log.call_args.args[0].message

@@ -18,7 +18,7 @@ from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen
-from hydra_node.gateway.compute.image import Image, MemoryRegion, Routine, Workspace, workspaces
+from hydra_node.gateway.compute.image import MemoryImage, MemoryRegion, Routine, Workspace, workspaces
 
 MAX_MEMORY_BYTES = tab_memory.MAX_BYTES
 _PART_BYTES = 1 << 22  # an interrupted download loses at most one part
@@ -36,7 +36,7 @@ File = list[_Part]
 
 
 class _StoredImage(msgspec.Struct):
-    """An `Image` of `size` bytes: write each file to its address, and then run `setup`."""
+    """An `MemoryImage` of `size` bytes: write each file to its address, and then run `setup`."""
 
     size: int
     files: list[tuple[int, File]]
@@ -69,7 +69,7 @@ class _Contents(msgspec.Struct):
     job: _Job
 
 
-class Check(NamedTuple):
+class SelfTestCase(NamedTuple):
     """A graph that a browser runs before any work, and the `self_test.digest` that each output must have."""
 
     name: str
@@ -106,7 +106,7 @@ class Download:
     parts: dict[str, memoryview]
 
 
-def prepare_download(program: Program, checks: Iterable[Check] | None = None) -> Download:
+def prepare_download(program: Program, checks: Iterable[SelfTestCase] | None = None) -> Download:
     """Read a program's frozen weights, plan its gradient graphs, and cut it all into parts. Blocking.
 
     Args:
@@ -117,7 +117,7 @@ def prepare_download(program: Program, checks: Iterable[Check] | None = None) ->
         UnsupportedModelError: No browser would have the memory.
     """
     if checks is None:
-        checks = [Check(each.name, *each.decode(), each.digests) for each in self_test.vectors()]
+        checks = [SelfTestCase(each.name, *each.decode(), each.digests) for each in self_test.vectors()]
     tab = tab_memory.plan_tab(program)
     store = _Store()
     contents = _Contents(
@@ -155,14 +155,14 @@ class _Store:
             file.append(_Part(name, len(piece), compress))
         return file
 
-    def add_image(self, image: Image) -> _StoredImage:
+    def add_image(self, image: MemoryImage) -> _StoredImage:
         files = [(address, self.add_file(data, compress=False)) for address, data in image.large_weights]
         files += [(address, self.add_file(memoryview(data), compress=True)) for address, data in image.bundles]
         return _StoredImage(image.size, files, image.setup)
 
 
-def _store_check(store: _Store, check: Check) -> _StoredCheck:
-    image = Image()
+def _store_check(store: _Store, check: SelfTestCase) -> _StoredCheck:
+    image = MemoryImage()
     outputs = {name: image.reserve(4 * view.size) for name, view in check.graph.outputs.items()}
     totals = {name: span.address for name, span in outputs.items()}
     inputs = {name: image.put(array) for name, array in check.inputs.items() if name not in check.frozen}
@@ -171,7 +171,7 @@ def _store_check(store: _Store, check: Check) -> _StoredCheck:
 
 
 def _store_job(store: _Store, program: Program, cache_weights: bool) -> _Job:
-    image = Image()
+    image = MemoryImage()
     parameters = image.reserve(4 * program.spec.parameters)
     result = image.reserve(parameters.size + 4 * (TRACE_SIZE + 1))
     trace = result.address + parameters.size

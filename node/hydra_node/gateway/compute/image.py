@@ -58,7 +58,7 @@ def workspaces() -> list[Workspace]:
     return [Workspace(stack, scratch=stack, registers=stack + SCRATCH_BYTES) for stack in stacks]
 
 
-class Image:
+class MemoryImage:
     """The contents of a machine's memory, which grows as things are added.
 
     Attributes:

@@ -22,10 +22,10 @@ from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import Gradient, Model, add_gradients
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute import schedule
-from hydra_node.gateway.compute.schedule import WINDOW, Pace
-from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, Work
+from hydra_node.gateway.compute.schedule import MAX_IN_FLIGHT, BrowserSpeed
+from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, UncheckedResult
 from hydra_node.gateway.pay.tracing import inputs_digest, parameters_digest
-from hydra_node.gateway.protocol import Answer, Assignment, result_digest
+from hydra_node.gateway.protocol import Assignment, SignedResult, result_digest
 
 # Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
 MAX_WAVE_BYTES = 1 << 29
@@ -53,7 +53,7 @@ class ComputeOptions:
     probation: int = 0
 
 
-class Idleness(StrEnum):
+class IdleReason(StrEnum):
     """Why a browser had no work in the latest gradient, as its page shows it."""
 
     NONE = ""
@@ -90,9 +90,9 @@ class Browser:
     send: Callable[[Assignment], object]
     reject: Callable[[str], object]
     tab_key: str = ""
-    pace: Pace | None = None
+    pace: BrowserSpeed | None = None
     held: deque[_Sent] = field(default_factory=deque)
-    idleness: Idleness = Idleness.NONE
+    idleness: IdleReason = IdleReason.NONE
     answered_at: float = 0.0
     trial_pause: float = 0.0
     delivered: int = 0
@@ -111,7 +111,7 @@ class _Task:
     size: int
     browser: Browser | None = None
     due: float = 0.0
-    answer: Answer | None = None
+    answer: SignedResult | None = None
     own: Gradient | None = None
 
 
@@ -158,7 +158,7 @@ class BrowserPool:
 
     def __init__(
         self,
-        ledger: PayoutBook,
+        ledger: BrowserLedger,
         job_id: int,
         options: ComputeOptions,
         *,
@@ -201,7 +201,7 @@ class BrowserPool:
         with self._lock:
             return [each for each in self.browsers.values() if each.account == signer]
 
-    def deliver(self, browser: Browser, answer: Answer) -> None:
+    def deliver(self, browser: Browser, answer: SignedResult) -> None:
         """Take the authenticated answer to a browser's oldest assignment. One that is no longer needed is unpaid."""
         with self._lock:
             sent = browser.held.popleft()
@@ -255,7 +255,7 @@ class BrowserPool:
             _log.warning("cannot write the browsers' ledger (%s), so they get no work for now", error)
         self._paused_until = self._clock() + LEDGER_RETRY_SECONDS
         for browser in list(self.browsers.values()):
-            browser.idleness = Idleness.NO_LEDGER
+            browser.idleness = IdleReason.NO_LEDGER
 
     def _run(self, wave: _Wave, model: Model) -> None:
         try:
@@ -351,9 +351,9 @@ class BrowserPool:
             self._wave = None
             for browser, standing in wave.standings.items():
                 if standing.has_work or browser.pace is None:
-                    browser.idleness = Idleness.NONE
+                    browser.idleness = IdleReason.NONE
                 else:
-                    browser.idleness = Idleness.TOO_SLOW
+                    browser.idleness = IdleReason.TOO_SLOW
 
     # Either thread
 
@@ -364,7 +364,7 @@ class BrowserPool:
         candidates = []
         for browser, standing in wave.standings.items():
             if browser.pace is not None and not any(sent.is_trial for sent in browser.held):
-                room = WINDOW - len(browser.held)
+                room = MAX_IN_FLIGHT - len(browser.held)
                 backlog = _backlog(browser, now)
                 browsers.append(browser)
                 candidates.append(schedule.MeasuredBrowser(browser.pace, backlog, standing.has_parameters, room))
@@ -403,7 +403,7 @@ def _measure(browser: Browser, sent: _Sent, claimed_seconds: float, now: float) 
     elapsed = now - sent.at
     computing = min(claimed_seconds, elapsed)
     if browser.pace is None or sent.is_trial:
-        browser.pace = Pace.of_trial(sent.size, computing, elapsed)
+        browser.pace = BrowserSpeed.of_trial(sent.size, computing, elapsed)
     elif browser.answered_at <= sent.at:
         browser.pace = browser.pace.after_idle(sent.size, computing, elapsed, had_parameters=sent.had_parameters)
     elif sent.had_parameters:
@@ -420,7 +420,7 @@ def _backlog(browser: Browser, now: float) -> float:
     return browser.held[-1].due - now + 2 * overdue
 
 
-def _work_in(wave: _Wave) -> Work:
+def _work_in(wave: _Wave) -> GradientWork:
     """Summarize a complete wave for the ledger."""
     parameters = parameters_digest(wave.parameters)
     accepted = Counter[str]()
@@ -432,8 +432,8 @@ def _work_in(wave: _Wave) -> Work:
         account = task.browser.account
         accepted[account] += task.batch.samples
         if task.own is None:
-            unchecked.append(Unchecked(account, inputs_digest(parameters, task.batch), task.answer.digest))
+            unchecked.append(UncheckedResult(account, inputs_digest(parameters, task.batch), task.answer.digest))
         else:
             checked += task.batch.samples
     computed = sum(task.batch.samples for task in wave.tasks if task.own is not None)
-    return Work(accepted, unchecked, computed, checked)
+    return GradientWork(accepted, unchecked, computed, checked)

@@ -20,11 +20,11 @@ from hydra_node.gateway import protocol
 from hydra_node.gateway.compute import sandboxed
 from hydra_node.gateway.compute.download import MAX_MEMORY_BYTES, Download
 from hydra_node.gateway.compute.pool import NOT_INVITED, Browser, BrowserPool, ComputeOptions
-from hydra_node.gateway.compute.tabs import LINK_ENDED, LentTabs
+from hydra_node.gateway.compute.tabs import LINK_ENDED, VolunteerTabs
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import PayoutBook, WageTerms
+from hydra_node.gateway.pay.ledger import BrowserLedger, WageTerms
 from hydra_node.gateway.people.access import person_of
-from hydra_node.gateway.people.book import Person, PersonState
+from hydra_node.gateway.people.store import Person, PersonState
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.protocol.jobs.job_files import StoredJob
@@ -102,12 +102,12 @@ class ComputeService:
     def __init__(
         self,
         client: ChainClient,
-        ledger: PayoutBook,
+        ledger: BrowserLedger,
         options: ComputeOptions,
         keep_inputs: Callable[[int], object],
         *,
         trains: bool = True,
-        tabs: LentTabs | None = None,
+        tabs: VolunteerTabs | None = None,
     ) -> None:
         self._client = client
         self._ledger = ledger
@@ -292,7 +292,7 @@ class ComputeService:
                 return REJECTED, NOT_INVITED
         browser = connection.browser = _browser(account, tab_key, connection)
         pool.connect(browser)
-        session = protocol.session(gateway, job_id, nonce, tab_key)
+        session = protocol.session_text(gateway, job_id, nonce, tab_key)
         size = offer.job.spec.parameters
 
         async def read() -> tuple[int, str]:
@@ -308,7 +308,7 @@ class ComputeService:
         return await race(read(), _write(connection, socket, self.tabs))
 
 
-async def _write(connection: _Connection, socket: web.WebSocketResponse, tabs: LentTabs | None) -> tuple[int, str]:
+async def _write(connection: _Connection, socket: web.WebSocketResponse, tabs: VolunteerTabs | None) -> tuple[int, str]:
     """Send assignments, and heartbeats in between. One that is not answered by its deadline ends the connection.
 
     Once the connection's person may no longer compute, this sends no further sample, and returns a code and a reason.

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple, Self
 
-WINDOW = 2  # assignments that a browser holds, so that it computes one while it uploads the other
+MAX_IN_FLIGHT = 2  # assignments that a browser holds, so that it computes one while it uploads the other
 MARGIN = 1.1  # on a predicted time, because a late result wastes a phone's work
 SMOOTHING = 0.5  # the weight of a new measurement
 
@@ -22,7 +22,7 @@ def smoothed(estimate: float, measured: float) -> float:
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class BrowserSpeed:
     """A device's measured speed and link.
 
     Attributes:
@@ -72,13 +72,13 @@ class MeasuredBrowser(NamedTuple):
         room: How many assignments the browser can take now.
     """
 
-    pace: Pace
+    pace: BrowserSpeed
     backlog: float
     has_parameters: bool
     room: int
 
 
-class Choice(NamedTuple):
+class PlannedAssignment(NamedTuple):
     """The indices of a micro-batch and of the candidate that gets it now, and the time until it should `finish`."""
 
     batch: int
@@ -88,7 +88,7 @@ class Choice(NamedTuple):
 
 def plan(
     sizes: Sequence[int], candidates: Sequence[MeasuredBrowser], own_pace: float, own_backlog: float
-) -> Iterator[Choice]:
+) -> Iterator[PlannedAssignment]:
     """Yield the assignments to send now.
 
     Candidates without room take part too. Otherwise a slow device would get what a fast one could still deliver sooner.
@@ -126,7 +126,7 @@ def plan(
         arrival = finish(index, size)
         if state.room:
             room -= 1
-            yield Choice(batch, index, arrival)
+            yield PlannedAssignment(batch, index, arrival)
         own_finish -= own_pace * size
         remaining.remove(batch)
         states[index] = MeasuredBrowser(state.pace, arrival, True, max(0, state.room - 1))

@@ -17,9 +17,9 @@ from aiohttp import web
 from cachetools import TTLCache
 
 from hydra_node.events import Event, Joined, Listener, Notice, Topic
-from hydra_node.gateway.pay.ledger import PayoutBook
+from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.access import confirmed_person_of
-from hydra_node.gateway.people.book import Person, PersonBook, PersonState
+from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.roles.participant.computers import MAX_CORES, MAX_TEXT_LENGTH, Computer, ComputerState
 
 READY_SECONDS = 180.0
@@ -32,14 +32,14 @@ CANNOT_TRAIN = "The host cannot train the latest job in browsers. The organizer 
 _SETBACKS = (Topic.PASSED_OVER, Topic.JOB_FAILED, Topic.EXPELLED, Topic.BANNED, Topic.DISK_FULL)
 
 
-class LentTabs:
+class VolunteerTabs:
     """Decides about the tabs of the people in a `book`, whose work is in a `ledger`.
 
     Attributes:
         trouble: What to tell a tab that waits for a job, if the page's trainer has failed since it last took one.
     """
 
-    def __init__(self, book: PersonBook, ledger: PayoutBook) -> None:
+    def __init__(self, book: PeopleStore, ledger: BrowserLedger) -> None:
         self.trouble = ""
         self._book = book
         self._ledger = ledger

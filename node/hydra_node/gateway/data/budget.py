@@ -15,7 +15,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items
-from hydra_node.gateway.data.relayer import DAY_SECONDS, Relayed, Relayer, RelayStage
+from hydra_node.gateway.data.relayer import DAY_SECONDS, RelayedSubmission, Relayer, RelayStage
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.budget_queue import free_items, intake_of
@@ -40,7 +40,7 @@ SUBMISSION_GAS = 950_000
 _UNFINISHED = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
 
 
-class Cost(NamedTuple):
+class ResourceAmounts(NamedTuple):
     """An amount of each resource: `tokens` and `gas` in wei, and `disk` in bytes."""
 
     tokens: int
@@ -52,7 +52,7 @@ class BudgetCharge(NamedTuple):
     """What a submission still takes from the budget, and the wei of `reserved_gas` that completing it may need."""
 
     subnet: str
-    cost: Cost
+    cost: ResourceAmounts
     reserved_gas: int = 0
 
 
@@ -62,7 +62,7 @@ def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool
     return SHARE * (used[subnet] + amount) <= left_by_others
 
 
-def admit(budget: Cost, charges: Sequence[BudgetCharge], new: BudgetCharge) -> None:
+def admit(budget: ResourceAmounts, charges: Sequence[BudgetCharge], new: BudgetCharge) -> None:
     """Raise RelayRefusedError unless `new` fits beside the `charges` of earlier submissions."""
     # This holds for invited visitors too, because anybody can open a campaign and invite itself.
     for index, resource in enumerate(("token", "gas", "disk")):
@@ -79,12 +79,12 @@ def admit(budget: Cost, charges: Sequence[BudgetCharge], new: BudgetCharge) -> N
 class UnsignedUpload:
     """An upload that awaits the contributor's signature of `authorization`."""
 
-    submission: Relayed
+    submission: RelayedSubmission
     payload: bytes
     authorization: dict[str, Any]
 
 
-class RationedRelayer(Relayer):
+class BudgetedRelayer(Relayer):
     """Commits, reveals, serves and claims for anonymous contributors, within a budget.
 
     Args:
@@ -99,7 +99,7 @@ class RationedRelayer(Relayer):
         self,
         host: Host,
         client: ChainClient,
-        budget: Cost,
+        budget: ResourceAmounts,
         campaigns: Collection[int] = (),
         owed: Callable[[], int] = lambda: 0,
     ) -> None:
@@ -115,7 +115,7 @@ class RationedRelayer(Relayer):
         rewards = {each: lifecycle.job_state(self._history, each).reward for each in allowed}
         return sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]
 
-    def _observe(self, submission: Relayed, stage: RelayStage) -> None:
+    def _observe(self, submission: RelayedSubmission, stage: RelayStage) -> None:
         self._charges[submission.id] = self._charge(submission, stage)
 
     def _forget(self, key: str) -> None:
@@ -163,7 +163,7 @@ class RationedRelayer(Relayer):
             raise RelayRefusedError("the invitation's signature is malformed", remedy="open the link again")
         return key
 
-    def _admit(self, new: Relayed) -> Relayed:
+    def _admit(self, new: RelayedSubmission) -> RelayedSubmission:
         """Return the submission with its costs, or raise RelayRefusedError."""
         client = self.client
         if not self._is_open(new.campaign):
@@ -182,7 +182,7 @@ class RationedRelayer(Relayer):
             raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
         return new
 
-    def _max_fee(self, new: Relayed, ahead: Sequence[Relayed]) -> int:
+    def _max_fee(self, new: RelayedSubmission, ahead: Sequence[RelayedSubmission]) -> int:
         """Return the wei to offer for a submission that follows the queued ones `ahead`, or raise RelayRefusedError."""
         terms = self._terms(new.campaign)
         taken = self.client.submissions.intake(new.campaign)
@@ -206,7 +206,7 @@ class RationedRelayer(Relayer):
             )
         return fee
 
-    def _overuses_invitation(self, new: Relayed) -> bool:
+    def _overuses_invitation(self, new: RelayedSubmission) -> bool:
         """Return whether a submission exceeds `INVITATION_FILLS`, after those that the gateway has stored.
 
         Those whose commitments have failed count too. They take the disk, and their sender can make them fail.
@@ -216,7 +216,7 @@ class RationedRelayer(Relayer):
         sent = sum(each.item_count for each in same_invitation if each.campaign == new.campaign)
         return invited is not None and sent + new.item_count > INVITATION_FILLS * invited.max_items
 
-    def _charge(self, each: Relayed, stage: RelayStage) -> BudgetCharge:
+    def _charge(self, each: RelayedSubmission, stage: RelayStage) -> BudgetCharge:
         event = self._commit_event(each)
         settled = self._events(BondSettled, each)
         recent = self.now < each.created_at + DAY_SECONDS
@@ -226,6 +226,6 @@ class RationedRelayer(Relayer):
             holds_bond = recent or event is not None
         bond = self._terms(each.campaign).bond if holds_bond else 0
         fee = event.fee if event else each.max_fee
-        cost = Cost(fee + bond, each.gas, each.size) if recent else Cost(bond, 0, each.size)
+        cost = ResourceAmounts(fee + bond, each.gas, each.size) if recent else ResourceAmounts(bond, 0, each.size)
         reserved_gas = each.gas if stage in _UNFINISHED else 0
         return BudgetCharge(each.subnet, cost, reserved_gas)

@@ -93,7 +93,7 @@ _LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same i
 
 
 @dataclass(frozen=True, slots=True)
-class Relayed(Opening):
+class RelayedSubmission(Opening):
     """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei."""
 
     id: str
@@ -134,7 +134,7 @@ class Relayer:
         self._host = host
         name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
         self._store = SecretStore(host.directory / "relayed" / name)
-        self.submissions: dict[str, Relayed] = {}
+        self.submissions: dict[str, RelayedSubmission] = {}
         self._policies = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
         self._references = DocumentCache(host.ipfs)  # apart, because they are large
@@ -195,7 +195,7 @@ class Relayer:
         pay_at = expected_pay_at(self._history, campaign, self.now, self._finality_seconds)
         return None if pay_at is None else pay_at - self.now
 
-    def status(self, submission: Relayed) -> dict[str, Any]:
+    def status(self, submission: RelayedSubmission) -> dict[str, Any]:
         """Return a submission's stage and, once it is scored, each item's score or reason and the pay."""
         stage = self._stage(submission)
         pay_error = self._pay_errors.get((submission.campaign, submission.account), "")
@@ -229,7 +229,7 @@ class Relayer:
         is_active = job.state == State.ACTIVE and not job.canceled_at
         return is_active and self.now + CLOSING_SECONDS < self.commit_end(campaign)
 
-    def _commit_event(self, each: Relayed, *, final: bool = False) -> Committed | None:
+    def _commit_event(self, each: RelayedSubmission, *, final: bool = False) -> Committed | None:
         # Anyone may send the signed commitment first, or copy it under another name.
         events = self._history.find(
             Committed, final=final, job_id=each.campaign, contributor=each.account, commitment=each.commitment
@@ -237,14 +237,14 @@ class Relayer:
         # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
         return min(events, key=lambda event: event.payer != self.client.address, default=None)
 
-    def _number(self, submission: Relayed) -> int:
+    def _number(self, submission: RelayedSubmission) -> int:
         event = self._commit_event(submission)
         return event.submission_id if event else 0
 
-    def _events(self, kind: type[E], submission: Relayed) -> list[E]:
+    def _events(self, kind: type[E], submission: RelayedSubmission) -> list[E]:
         return self._history.find(kind, submission_id=self._number(submission))
 
-    def _stage(self, submission: Relayed) -> RelayStage:
+    def _stage(self, submission: RelayedSubmission) -> RelayStage:
         job = lifecycle.job_state(self._history, submission.campaign)
         committed = self._commit_event(submission)
         if committed is None:
@@ -264,12 +264,12 @@ class Relayer:
 
     # Admission. These methods block.
 
-    def _pack(self, campaign: int, found: Sequence[items.Item], account: str) -> tuple[Relayed, bytes]:
+    def _pack(self, campaign: int, found: Sequence[items.Item], account: str) -> tuple[RelayedSubmission, bytes]:
         """Validate items, and return their submission and its payload, without storing either. Raises HydraError."""
         prepared = prepare_items(self.policy(campaign), found, "the submission")
         revealed = prepared.reveal_args(str(unixfs.cid_of(prepared.payload)))
         opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
-        submission = Relayed(
+        submission = RelayedSubmission(
             **asdict(opening),
             id=secrets.token_hex(16),
             campaign=campaign,
@@ -279,7 +279,7 @@ class Relayer:
         )
         return submission, prepared.payload
 
-    def _keep(self, new: Relayed, payload: bytes) -> None:
+    def _keep(self, new: RelayedSubmission, payload: bytes) -> None:
         """Store a submission durably, and queue it. The caller holds `_admission`. Raises RelayRefusedError."""
         # Deleting the submission would later delete the operator's own copy too.
         is_own = any(each.cid == new.cid for each in self.submissions.values())
@@ -291,12 +291,12 @@ class Relayer:
         self._observe(new, RelayStage.QUEUED)
         self._add(new)
 
-    def _add(self, submission: Relayed) -> None:
+    def _add(self, submission: RelayedSubmission) -> None:
         """Start to follow a stored submission. This is called once for each, also after a restart."""
         self._unpaid[submission.campaign].add(submission.account)
         self._active.add(submission.id)
 
-    def _observe(self, submission: Relayed, stage: RelayStage) -> None:
+    def _observe(self, submission: RelayedSubmission, stage: RelayStage) -> None:
         """Let a subclass note a submission's stage, when it is stored and on each of its turns."""
 
     def _forget(self, key: str) -> None:
@@ -338,12 +338,12 @@ class Relayer:
             self._history.refresh()
             self._active.update(relayed.values())  # so that its data is erased at once
 
-    def _find_repeated(self, new: Relayed) -> Relayed | None:
+    def _find_repeated(self, new: RelayedSubmission) -> RelayedSubmission | None:
         """Return the same account's earlier submission of these items. Other people may give the same answers."""
         own = (each for each in self.submissions.values() if each.cid == new.cid and each.account == new.account)
         return next((each for each in own if each.campaign == new.campaign and self._stage(each) not in _LOST), None)
 
-    def _deposits(self, submissions: Sequence[Relayed]) -> int:
+    def _deposits(self, submissions: Sequence[RelayedSubmission]) -> int:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
 
     # Transactions
@@ -366,7 +366,9 @@ class Relayer:
     def _load(self) -> None:
         """Read the stored records, and find out from the chain what each of them still needs and costs."""
         stored: dict[str, dict[str, Any]] = self._store.pending()
-        oldest_first = sorted((Relayed(**record) for record in stored.values()), key=lambda each: each.created_at)
+        oldest_first = sorted(
+            (RelayedSubmission(**record) for record in stored.values()), key=lambda each: each.created_at
+        )
         self.submissions = {each.id: each for each in oldest_first}
         self._finality_seconds = finality_seconds(self.client)
         self._history.refresh()
@@ -432,7 +434,7 @@ class Relayer:
             due["erase"] = partial(self._erase_all, unneeded)
         return due
 
-    def _take_turns(self) -> Iterator[Relayed]:
+    def _take_turns(self) -> Iterator[RelayedSubmission]:
         """Make the next few submissions active, and yield all active ones. Those that were deleted are forgotten."""
         keys = list(self.submissions)
         start = self._next_turn if self._next_turn < len(keys) else 0
@@ -451,11 +453,11 @@ class Relayer:
                 due |= {f"{campaign} {each}": partial(self._pay, campaign, each, result[1]) for each in list(accounts)}
         return due
 
-    def _has_expired(self, each: Relayed) -> bool:
+    def _has_expired(self, each: RelayedSubmission) -> bool:
         until = lifecycle.retained_until(self._history, each.campaign)
         return until is not None and self.now > until + DAY_SECONDS  # its charges last a day
 
-    def _commit_all(self, queued: Sequence[Relayed]) -> None:
+    def _commit_all(self, queued: Sequence[RelayedSubmission]) -> None:
         """Commit under one approval, so that the transactions can share a block."""
         # An account's commitments are numbered, so only its oldest can be sent. The others wait for the next round.
         newest_first = sorted(queued, key=lambda each: each.created_at, reverse=True)
@@ -466,11 +468,11 @@ class Relayer:
         with approval, ThreadPoolExecutor(self.CONCURRENCY, "commit") as pool:
             list(pool.map(self._commit, queued))
 
-    def _signature(self, submission: Relayed) -> bytes:
+    def _signature(self, submission: RelayedSubmission) -> bytes:
         """Return the contributor's signature of a submission that is about to be committed."""
         return submission.signature
 
-    def _commit(self, each: Relayed) -> None:
+    def _commit(self, each: RelayedSubmission) -> None:
         try:
             terms = (each.lot, each.max_fee, self.commit_end(each.campaign), self._signature(each))
             call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
@@ -491,7 +493,7 @@ class Relayer:
         self._pay_errors.pop((campaign, account), None)
         self._unpaid[campaign].discard(account)
 
-    def _erase_all(self, unneeded: Sequence[Relayed]) -> None:
+    def _erase_all(self, unneeded: Sequence[RelayedSubmission]) -> None:
         """Delete the files that no other live submission shares, and then the records that have expired.
 
         Deleting from the block store reads all of its pins, so it is done once for all these submissions.

@@ -17,7 +17,7 @@ from cachetools import TTLCache
 from hydra_node.chain.addresses import parse_address
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import uploads
-from hydra_node.gateway.data.budget import RationedRelayer, UnsignedUpload, fits_share
+from hydra_node.gateway.data.budget import BudgetedRelayer, UnsignedUpload, fits_share
 from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
 from hydra_node.protocol.campaigns.invitations import keys_used_by
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, assignment_of
@@ -59,16 +59,16 @@ class WithdrawalQuery(msgspec.Struct):
     signature: Signature
 
 
-class DataApi(CampaignApi):
+class PublicDataApi(CampaignApi):
     """The HTTP routes through which anonymous visitors of a public gateway upload, sign and withdraw data.
 
     Args:
         relayer: Submits an upload to its campaign once the visitor has signed it, at the gateway's expense.
     """
 
-    def __init__(self, relayer: RationedRelayer) -> None:
+    def __init__(self, relayer: BudgetedRelayer) -> None:
         super().__init__(relayer)
-        self._rationed = relayer
+        self._budgeted = relayer
         self._drafts = TTLCache[str, UnsignedUpload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()  # of the subnets with requests in progress
         self._buffered: Counter[str] = Counter()
@@ -114,7 +114,7 @@ class DataApi(CampaignApi):
             found = await self._read_items(policy, body, keep_personal_data=query.keep_personal_data)
             redemption = bytes.fromhex(query.redemption[2:])
             draft = await asyncio.to_thread(
-                self._rationed.draft, query.campaign, found, redemption=redemption, **sender
+                self._budgeted.draft, query.campaign, found, redemption=redemption, **sender
             )
         self._hold(draft)
         return web.json_response({"id": draft.submission.id, **draft.authorization["message"]})
@@ -157,7 +157,7 @@ class DataApi(CampaignApi):
             draft = self._drafts.pop(request.match_info["id"], None)
             if draft is None:
                 raise web.HTTPNotFound(text="The upload has expired. Submit it again.")
-            await asyncio.to_thread(self._rationed.accept, draft, bytes.fromhex(query.signature[2:]))
+            await asyncio.to_thread(self._budgeted.accept, draft, bytes.fromhex(query.signature[2:]))
         return web.json_response({})
 
     async def _withdraw(self, request: web.Request) -> web.StreamResponse:

@@ -32,7 +32,7 @@ class RelayRefusedError(HydraError):
     """The gateway does not pay for a submission."""
 
 
-class Asked(StrEnum):
+class AskFrequency(StrEnum):
     """How often the page asks a visitor for a column."""
 
     EACH = auto()
@@ -47,18 +47,18 @@ class UploadedRow(NamedTuple):
     cells: items.Cells
 
 
-def how_asked(policy: CampaignPolicy, column: Column) -> Asked:
+def how_asked(policy: CampaignPolicy, column: Column) -> AskFrequency:
     """Return how often the page asks for a column. Groups describe the visitor, except in the rows of a table."""
     is_supplied = policy.prompts is not None and column.name in policy.prompts.columns
     if is_supplied or column.role == "system":
-        return Asked.NEVER
+        return AskFrequency.NEVER
     collects_table = policy.view.modality == "tabular" and policy.prompts is None
-    return Asked.ONCE if column.role == "unused" and not collects_table else Asked.EACH
+    return AskFrequency.ONCE if column.role == "unused" and not collects_table else AskFrequency.EACH
 
 
 def asked_columns(policy: CampaignPolicy) -> list[Column]:
     """Return the columns that a visitor fills in, in the campaign's order."""
-    return [column for column in policy.columns if how_asked(policy, column) is not Asked.NEVER]
+    return [column for column in policy.columns if how_asked(policy, column) is not AskFrequency.NEVER]
 
 
 def describe_column(policy: CampaignPolicy, column: Column) -> dict[str, Any]:

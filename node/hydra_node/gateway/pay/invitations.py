@@ -1,7 +1,7 @@
 """Invitations, with which a gateway's operator admits the devices that may compute.
 
 An invitation is a link with a secret, and admits the first key that presents the secret. If that device lies, the
-operator bears the loss. Functions run in a `PayoutBook.transaction`.
+operator bears the loss. Functions run in a `BrowserLedger.transaction`.
 """
 
 import hashlib
@@ -86,7 +86,7 @@ def is_invited(db: sqlite3.Connection, signer: str) -> bool:
 
 def revoke(db: sqlite3.Connection, number: int) -> None:
     """End an invitation. A device that has used it keeps its pay, and gets no more work. Raises HydraError."""
-    invitation = next((each for each in listed(db) if each.number == number), None)
+    invitation = next((each for each in list_all(db) if each.number == number), None)
     if invitation is None:
         raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node device list")
     if invitation.state is InvitationState.USED:
@@ -99,7 +99,7 @@ def revoke_key(db: sqlite3.Connection, signer: str) -> None:
     db.execute("UPDATE invitations SET revoked = 1 WHERE signer = ?", (signer,))
 
 
-def listed(db: sqlite3.Connection) -> list[Invitation]:
+def list_all(db: sqlite3.Connection) -> list[Invitation]:
     """Return all invitations, oldest first."""
     found = []
     for number, signer, is_revoked in db.execute("SELECT number, signer, revoked FROM invitations"):

@@ -55,7 +55,7 @@ class WageTerms(msgspec.Struct, frozen=True):
         return samples * self.rate * (BASIS_POINTS - self.commission) // BASIS_POINTS
 
 
-class Unchecked(NamedTuple):
+class UncheckedResult(NamedTuple):
     """A result that was used as it came: the `digest` that `signer` signed, and the digest of what it was given."""
 
     signer: str
@@ -87,7 +87,7 @@ class GatewayAccount(msgspec.Struct):
     is_banned: bool = False
 
 
-class JobBook(msgspec.Struct):
+class JobPayroll(msgspec.Struct):
     """A job whose browsers are yet to be paid.
 
     Attributes:
@@ -113,16 +113,16 @@ class JobBook(msgspec.Struct):
     checked: int = 0
 
 
-class Work(NamedTuple):
+class GradientWork(NamedTuple):
     """The outcome of one gradient: the `accepted` samples of each browser, and those that the gateway computed."""
 
     accepted: Mapping[str, int]
-    unchecked: Sequence[Unchecked] = ()
+    unchecked: Sequence[UncheckedResult] = ()
     computed: int = 0
     checked: int = 0
 
 
-class Statement(NamedTuple):
+class AccountStatement(NamedTuple):
     """An account, with its wei in credits (`pending`), in wages (`certified`) and in payments (`sending`)."""
 
     account: GatewayAccount
@@ -133,13 +133,13 @@ class Statement(NamedTuple):
 
 
 class ClosedJob(NamedTuple):
-    """A job's last `book`, and the `wages` of its honest browsers in wei."""
+    """A job's last `payroll`, and the `wages` of its honest browsers in wei."""
 
-    book: JobBook
+    payroll: JobPayroll
     wages: int
 
 
-def within(claims: Mapping[str, int], available: int) -> dict[str, int]:
+def scale_claims(claims: Mapping[str, int], available: int) -> dict[str, int]:
     """Return the claims, cut in proportion if they exceed what is `available`.
 
     A hostile sponsor can have a step computed many times and pay for it once. Without the cut, the wages for that step
@@ -156,7 +156,7 @@ def ledger_path(client: ChainClient, node_folder: Path) -> Path:
     return node_folder / LEDGERS_FOLDER / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}.sqlite"
 
 
-class PayoutBook:
+class BrowserLedger:
     """The books of one gateway. Methods block, may be called from any thread, and may raise `sqlite3.Error`.
 
     Attributes:
@@ -197,15 +197,15 @@ class PayoutBook:
     # A job, from its first step to its end
 
     def open_job(self, job_id: int, terms: WageTerms) -> WageTerms:
-        """Begin a job's book and return its terms. After a restart, these are the ones that were first promised."""
+        """Begin a job's payroll and return its terms. After a restart, these are the ones that were first promised."""
         with self.transaction() as db:
-            db.execute("INSERT OR IGNORE INTO jobs VALUES (?, ?)", (job_id, msgspec.json.encode(JobBook(terms))))
-            return self._books()[job_id].terms
+            db.execute("INSERT OR IGNORE INTO jobs VALUES (?, ?)", (job_id, msgspec.json.encode(JobPayroll(terms))))
+            return self._payrolls()[job_id].terms
 
-    def books(self) -> dict[int, JobBook]:
+    def payrolls(self) -> dict[int, JobPayroll]:
         """Return the jobs that have not been closed, oldest first."""
         with self.transaction():
-            return self._books()
+            return self._payrolls()
 
     def invited(self, signers: Iterable[str]) -> set[str]:
         """Return those of the keys that may get work: they have a valid invitation, and have never lied."""
@@ -214,51 +214,51 @@ class PayoutBook:
 
     def suspects(self) -> set[str]:
         """Return the keys that have worked in a job whose conviction has not been traced yet."""
-        untraced = [book for book in self.books().values() if book.is_convicted and not book.is_traced]
-        return {signer for book in untraced for signer in book.wages}
+        untraced = [payroll for payroll in self.payrolls().values() if payroll.is_convicted and not payroll.is_traced]
+        return {signer for payroll in untraced for signer in payroll.wages}
 
-    def record(self, job_id: int, step: int, work: Work) -> None:
+    def record(self, job_id: int, step: int, work: GradientWork) -> None:
         """Credit a gradient's results. This must precede its use, or a crash would erase the trace of a lie."""
-        with self._changing(job_id) as book:
+        with self._changing(job_id) as payroll:
             for signer, samples in work.accepted.items():
                 account = self._account(signer)
                 account.samples += samples
                 self._save(signer, account)
-                book.wages.setdefault(signer, 0)
+                payroll.wages.setdefault(signer, 0)
                 self._db.execute("INSERT INTO credits VALUES (?, ?, ?, ?)", (job_id, step, signer, samples))
             rows = [(job_id, step, *each) for each in work.unchecked]
             self._db.executemany("INSERT INTO unchecked VALUES (?, ?, ?, ?, ?)", rows)
-            book.computed += work.computed
-            book.checked += work.checked
-            book.delegated += sum(work.accepted.values())
+            payroll.computed += work.computed
+            payroll.checked += work.checked
+            payroll.delegated += sum(work.accepted.values())
 
     def certify(self, job_id: int, paid_samples: Mapping[int, int]) -> None:
         """Turn the credits of the next segment into wages, given the gateway's samples in each of its steps."""
-        with self._changing(job_id) as book:
+        with self._changing(job_id) as payroll:
             wages = Counter[str]()
             for step, credited in self._take_credits(job_id, before=max(paid_samples) + 1).items():
-                claims = {signer: book.terms.wage(samples) for signer, samples in credited.items()}
-                wages.update(within(claims, book.terms.wage(paid_samples.get(step, 0))))
-            self._add_wages(book, wages)
-            book.segments += 1
+                claims = {signer: payroll.terms.wage(samples) for signer, samples in credited.items()}
+                wages.update(scale_claims(claims, payroll.terms.wage(paid_samples.get(step, 0))))
+            self._add_wages(payroll, wages)
+            payroll.segments += 1
 
-    def unchecked(self, job_id: int, step: int) -> list[Unchecked]:
+    def unchecked(self, job_id: int, step: int) -> list[UncheckedResult]:
         """Return the results that entered a step unchecked, in any launch."""
         with self.transaction() as db:
             rows = db.execute("SELECT signer, inputs, digest FROM unchecked WHERE job = ? AND step = ?", (job_id, step))
-            return [Unchecked(*row) for row in rows]
+            return [UncheckedResult(*row) for row in rows]
 
     def mark_convicted(self, job_id: int) -> None:
         """Note that validators have found a false step of the gateway's, for which any browser may be to blame."""
-        with self._changing(job_id) as book:
-            book.is_convicted = True
+        with self._changing(job_id) as payroll:
+            payroll.is_convicted = True
 
     def ban(self, job_id: int, liars: Iterable[str], *, ends_trace: bool = False) -> None:
         """Bar keys for good, and cancel their wages in this job. If that `ends_trace`, the other keys are cleared."""
-        with self._changing(job_id) as book:
-            book.is_traced |= ends_trace
+        with self._changing(job_id) as payroll:
+            payroll.is_traced |= ends_trace
             for signer in liars:
-                book.liars.add(signer)
+                payroll.liars.add(signer)
                 invitations.revoke_key(self._db, signer)
                 account = self._account(signer)
                 account.is_banned = True
@@ -267,38 +267,38 @@ class PayoutBook:
     def close_job(self, job_id: int, paid_steps: int, earned: int) -> ClosedJob:
         """Pay the wages of a job that has ended, and has paid the gateway `earned` wei for `paid_steps`."""
         with self.transaction() as db:
-            book = self._books()[job_id]
+            payroll = self._payrolls()[job_id]
             # The last segments may no longer be available, so their credits share what the job has paid for them.
             credited = sum(self._take_credits(job_id, before=paid_steps).values(), Counter[str]())
-            claims = {signer: book.terms.wage(samples) for signer, samples in credited.items()}
-            promised = sum(book.wages.values())
-            self._add_wages(book, within(claims, max(0, earned - promised)))
+            claims = {signer: payroll.terms.wage(samples) for signer, samples in credited.items()}
+            promised = sum(payroll.wages.values())
+            self._add_wages(payroll, scale_claims(claims, max(0, earned - promised)))
 
             # A liar's wages count too, or they would pass to another device of the same owner.
-            funded = within(book.wages, earned)
-            honest = {signer: wei for signer, wei in funded.items() if signer not in book.liars}
+            funded = scale_claims(payroll.wages, earned)
+            honest = {signer: wei for signer, wei in funded.items() if signer not in payroll.liars}
             for signer, wei in honest.items():
                 self._pay(signer, wei)
 
             db.execute("DELETE FROM credits WHERE job = ?", (job_id,))
             db.execute("DELETE FROM unchecked WHERE job = ?", (job_id,))
             db.execute("DELETE FROM jobs WHERE job = ?", (job_id,))
-        return ClosedJob(book, sum(honest.values()))
+        return ClosedJob(payroll, sum(honest.values()))
 
     # A visitor's account
 
-    def statement(self, signer: str) -> Statement:
+    def statement(self, signer: str) -> AccountStatement:
         """Return a key's balances, which are all zero for an unknown key."""
         with self.transaction() as db:
             credited = dict(db.execute("SELECT job, SUM(samples) FROM credits WHERE signer = ? GROUP BY job", [signer]))
             pending = certified = 0
-            for job_id, book in self._books().items():
-                if signer not in book.liars:
-                    pending += book.terms.wage(credited.get(job_id, 0))
-                    certified += book.wages.get(signer, 0)
+            for job_id, payroll in self._payrolls().items():
+                if signer not in payroll.liars:
+                    pending += payroll.terms.wage(credited.get(job_id, 0))
+                    certified += payroll.wages.get(signer, 0)
             sending = sum(payment.wei for payment in self._payments() if payment.signer == signer)
             account = self._account(signer)
-            return Statement(account, pending, certified, sending, self._is_invited(signer))
+            return AccountStatement(account, pending, certified, sending, self._is_invited(signer))
 
     # The gateway's debts
 
@@ -324,13 +324,13 @@ class PayoutBook:
     # Parts of a transaction
 
     @contextlib.contextmanager
-    def _changing(self, job_id: int) -> Iterator[JobBook]:
+    def _changing(self, job_id: int) -> Iterator[JobPayroll]:
         with self.transaction() as db:
-            book = self._books().get(job_id)
-            if book is None:  # a job can end while a step of it is still being computed
+            payroll = self._payrolls().get(job_id)
+            if payroll is None:  # a job can end while a step of it is still being computed
                 raise sqlite3.IntegrityError(f"job {job_id} is closed")
-            yield book
-            db.execute("UPDATE jobs SET book = ? WHERE job = ?", (msgspec.json.encode(book), job_id))
+            yield payroll
+            db.execute("UPDATE jobs SET book = ? WHERE job = ?", (msgspec.json.encode(payroll), job_id))
 
     def _is_invited(self, signer: str) -> bool:
         is_banned = self._account(signer).is_banned
@@ -357,13 +357,13 @@ class PayoutBook:
         self._db.execute("DELETE FROM credits WHERE job = ? AND step < ?", (job_id, before))
         return taken
 
-    def _add_wages(self, book: JobBook, wages: Mapping[str, int]) -> None:
+    def _add_wages(self, payroll: JobPayroll, wages: Mapping[str, int]) -> None:
         for signer, wei in wages.items():
-            book.wages[signer] += wei
+            payroll.wages[signer] += wei
 
-    def _books(self) -> dict[int, JobBook]:
+    def _payrolls(self) -> dict[int, JobPayroll]:
         rows = self._db.execute("SELECT job, book FROM jobs ORDER BY job")
-        return {job_id: msgspec.json.decode(book, type=JobBook) for job_id, book in rows}
+        return {job_id: msgspec.json.decode(payroll, type=JobPayroll) for job_id, payroll in rows}
 
     def _payments(self) -> list[Payment]:
         rows = self._db.execute("SELECT id, signer, wei FROM payments ORDER BY rowid")

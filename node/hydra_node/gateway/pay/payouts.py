@@ -18,7 +18,7 @@ from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.rewards import claim
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Topic
-from hydra_node.gateway.pay.ledger import ClosedJob, JobBook, Payment, PayoutBook
+from hydra_node.gateway.pay.ledger import BrowserLedger, ClosedJob, JobPayroll, Payment
 from hydra_node.gateway.pay.tracing import trace
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.p2p.host import Host
@@ -48,7 +48,7 @@ class Payouts:
         report: Receives a `Notice` for each job that has ended, and for each liar that is traced.
     """
 
-    def __init__(self, client: ChainClient, host: Host, ledger: PayoutBook, report: Listener) -> None:
+    def __init__(self, client: ChainClient, host: Host, ledger: BrowserLedger, report: Listener) -> None:
         self._client = client
         self._host = host
         self._ledger = ledger
@@ -73,8 +73,8 @@ class Payouts:
         client = self._client
         wages = 0
         # Read in the order in which money leaves, so that a job that closes meanwhile is not missed.
-        for job_id, book in self._ledger.books().items():
-            certified = sum(wei for signer, wei in book.wages.items() if signer not in book.liars)
+        for job_id, payroll in self._ledger.payrolls().items():
+            certified = sum(wei for signer, wei in payroll.wages.items() if signer not in payroll.liars)
             wages += min(certified, client.escrow.claimed(job_id, client.address))
         return wages + self._ledger.saved() + sum(payment.wei for payment in self._ledger.payments())
 
@@ -85,13 +85,13 @@ class Payouts:
         return StoredJob(job_id, spec, terms)
 
     def follow_jobs(self) -> None:
-        """Bring the book of every job up to date with the history. Blocking, and safe to repeat."""
-        for job_id, book in self._ledger.books().items():
+        """Bring the payroll of every job up to date with the history. Blocking, and safe to repeat."""
+        for job_id, payroll in self._ledger.payrolls().items():
             # Closing cannot be undone, so it waits until no reorganization can revive the job.
             ended = self._client.history.find(JobEnded, job_id=job_id, final=True)
-            self._try(f"count the wages of job {job_id}", partial(self._count_wages, job_id, book))
+            self._try(f"count the wages of job {job_id}", partial(self._count_wages, job_id, payroll))
             # After the end has been read, so that no accusation can slip in between.
-            is_traced = self._trace_conviction(job_id, book)
+            is_traced = self._trace_conviction(job_id, payroll)
             if ended and (is_traced or self._client.history.now > ended[0].timestamp + TRACE_SECONDS):
                 self._try(f"close job {job_id}", partial(self._close, job_id))
 
@@ -137,10 +137,10 @@ class Payouts:
         self._retry_at.pop(purpose, None)
         return True
 
-    def _count_wages(self, job_id: int, book: JobBook) -> None:
+    def _count_wages(self, job_id: int, payroll: JobPayroll) -> None:
         # Only final certificates count, or a reorganization could take away pay that a visitor was promised.
         for certification in certified_head_of(self._client.history, job_id, final=True).certifications[
-            book.segments :
+            payroll.segments :
         ]:
             paid_samples = {}
             for step in fetch_segment(self._host.ipfs, certification):
@@ -148,7 +148,7 @@ class Payouts:
                 paid_samples[step.record.step] = samples.get(self._host.peer_id, 0)
             self._ledger.certify(job_id, paid_samples)
 
-    def _trace_conviction(self, job_id: int, book: JobBook) -> bool:
+    def _trace_conviction(self, job_id: int, payroll: JobPayroll) -> bool:
         """Trace the accusation that has slashed the gateway, if any. Return False if that remains to be done.
 
         No other accusation is read: anybody can name a file that is forged, or that never arrives.
@@ -157,9 +157,9 @@ class Payouts:
         wallet = self._client.address
         accused = convictions(history, job_id).get(wallet)
         is_convicted = accused is not None or wallet in certified_head_of(history, job_id).expelled
-        if is_convicted and not book.is_convicted:
+        if is_convicted and not payroll.is_convicted:
             self._ledger.mark_convicted(job_id)
-        if accused is None or book.is_traced:
+        if accused is None or payroll.is_traced:
             return True
         return self._try(f"trace the conviction in job {job_id}", partial(self._trace, accused))
 
@@ -186,18 +186,19 @@ class Payouts:
 
     def _describe(self, job_id: int, earned: int, closed: ClosedJob) -> Notice:
         show = self._client.currency.format
-        book = closed.book
+        payroll = closed.payroll
         saved = self._ledger.saved()
         text = (
-            f"job {job_id}: the gateway earned {show(earned)}, of which {show(closed.wages)} belong to browsers. They"
-            f" computed {book.delegated:,} samples, and the gateway {book.computed:,}, with {book.checked:,} checks"
+            f"job {job_id}: the gateway earned {show(earned)}, of which {show(closed.wages)} belong to browsers."
+            f" They computed {payroll.delegated:,} samples, and the gateway {payroll.computed:,},"
+            f" with {payroll.checked:,} checks"
         )
-        if book.liars:
-            text += f". It banned {pluralize(len(book.liars), 'browser')}"
+        if payroll.liars:
+            text += f". It banned {pluralize(len(payroll.liars), 'browser')}"
         if saved:
             text += f". Leave {show(saved)} in the wallet: this is pay that is still too small to send"
         pay = {"browsers_wei": closed.wages, "own_wei": earned - closed.wages}
-        work = {"delegated": book.delegated, "checked": book.checked, "banned": len(book.liars)}
+        work = {"delegated": payroll.delegated, "checked": payroll.checked, "banned": len(payroll.liars)}
         return Notice(text, Topic.GATEWAY_RESULT, job=job_id, details=pay | work)
 
 

@@ -19,7 +19,7 @@ from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets.errors import INVALID_DATA
-from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked
+from hydra_node.gateway.pay.ledger import BrowserLedger, UncheckedResult
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job_files import StoredJob
@@ -49,7 +49,7 @@ def inputs_digest(parameters: bytes, batch: MicroBatch) -> bytes:
     return blake3(msgspec.msgpack.encode((parameters, batch.bucket, tensors), order="deterministic")).digest()
 
 
-def find_liars(model: Model, samples: Samples, results: Iterable[Unchecked]) -> set[str]:
+def find_liars(model: Model, samples: Samples, results: Iterable[UncheckedResult]) -> set[str]:
     """Recompute a contribution, and return the keys that signed another result for one of its micro-batches.
 
     Args:
@@ -65,7 +65,7 @@ def find_liars(model: Model, samples: Samples, results: Iterable[Unchecked]) -> 
     return {each.signer for each in results if true_digests.get(each.inputs, each.digest) != each.digest}
 
 
-def trace(ipfs: IpfsClient, ledger: PayoutBook, job: StoredJob, peer: str, cid: str) -> set[str]:
+def trace(ipfs: IpfsClient, ledger: BrowserLedger, job: StoredJob, peer: str, cid: str) -> set[str]:
     """Return the keys that lied to the gateway `peer` in the step that the file `cid` accuses. Blocking.
 
     Raises:

@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 from cachetools import TTLCache
 
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.gateway.people.book import Person, PersonBook, PersonState
+from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.web.server import read_json
 
 GUARDED = ("/data/", "/listening", "/compute/", "/people/")
@@ -34,7 +34,7 @@ _SOCKET = "/compute/socket/{job}"
 _PERSON = web.RequestKey("person", Person)
 
 
-class ClassCode(NamedTuple):
+class GroupCode(NamedTuple):
     """The number of the `invitation` that a class's link belongs to, and its `places` for people."""
 
     invitation: int
@@ -51,8 +51,8 @@ class HostedPeople:
         operator: The host's account in the contracts, whose signature lets a person contribute to any campaign.
     """
 
-    book: PersonBook
-    find_code: Callable[[str], ClassCode | None]
+    book: PeopleStore
+    find_code: Callable[[str], GroupCode | None]
     operator: Wallet
 
 
@@ -75,7 +75,7 @@ def confirmed_person_of(request: web.Request) -> Person:
     return person
 
 
-def check_again(book: PersonBook, person: Person) -> Person:
+def reload_person(book: PeopleStore, person: Person) -> Person:
     """Return a person as the book has them now. Raises HTTPUnauthorized if their link has been replaced.
 
     The holder of a link can keep a request waiting until after a replacement or a removal.

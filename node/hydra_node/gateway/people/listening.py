@@ -20,8 +20,8 @@ from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.campaigns import MAX_WORKERS, PROMPT_SIDE
 from hydra_node.gateway.data.previews import preview_row
-from hydra_node.gateway.people.access import check_again, person_of
-from hydra_node.gateway.people.book import Person, PersonBook, PersonState
+from hydra_node.gateway.people.access import person_of, reload_person
+from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, download_policy, policy_source
@@ -49,7 +49,7 @@ class _Request(msgspec.Struct, forbid_unknown_fields=True):
 class ListeningApi:
     """The route /listening. Only the host's own page may offer it, since sponsors believe no other."""
 
-    def __init__(self, host: Host, client: ChainClient, ledger: ReviewStore, book: PersonBook) -> None:
+    def __init__(self, host: Host, client: ChainClient, ledger: ReviewStore, book: PeopleStore) -> None:
         self._book = book
         self._host = host
         self._client = client
@@ -87,7 +87,7 @@ class ListeningApi:
             return web.json_response(await asyncio.to_thread(self._answer, person_of(request), asked))
 
     def _answer(self, person: Person, asked: _Request) -> dict[str, Any]:
-        person = check_again(self._book, person)
+        person = reload_person(self._book, person)
         delivery = self._ledger.delivery(asked.campaign)
         is_running = delivery is not None and not job_state(self._client.history, asked.campaign).ended_at
         may_listen = is_running and person.state is PersonState.CONFIRMED

@@ -17,10 +17,10 @@ from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets import items
-from hydra_node.gateway.data.relayer import Relayed, Relayer
+from hydra_node.gateway.data.relayer import RelayedSubmission, Relayer
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.gateway.people.access import HostedPeople
-from hydra_node.gateway.people.book import Person
+from hydra_node.gateway.people.store import Person
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.budget_queue import intake_of, invited_items, queued_items, wanted_items
 from hydra_node.roles.contributor.admission import commit_authorization, redemption_message, revoke_authorization
@@ -68,7 +68,7 @@ class PeopleRelayer(Relayer):
         own_room = largest_share(wanted, people) - given[account]
         return max(0, min(own_room, wanted - promised, terms.max_total_items - taken.items))
 
-    def submit(self, campaign: int, found: Sequence[items.Item], person: Person) -> Relayed:
+    def submit(self, campaign: int, found: Sequence[items.Item], person: Person) -> RelayedSubmission:
         """Store a person's items durably, which commits the host to submit them. Blocking, and safe to repeat.
 
         Raises:
@@ -91,7 +91,7 @@ class PeopleRelayer(Relayer):
         authorization = revoke_authorization(self.client, campaign, commitment)
         self.revoke(campaign, person.account, commitment, Wallet.from_key(person.key).sign_typed_data(authorization))
 
-    def _add(self, submission: Relayed) -> None:
+    def _add(self, submission: RelayedSubmission) -> None:
         super()._add(submission)
         # A new counter, because requests read the old one without the lock.
         given = self._given_items[submission.campaign] + Counter({submission.account: submission.item_count})
@@ -99,7 +99,7 @@ class PeopleRelayer(Relayer):
         self._stored_submissions[submission.campaign] += 1
         self._given_submissions[submission.campaign, submission.account] += 1
 
-    def _signature(self, submission: Relayed) -> bytes:
+    def _signature(self, submission: RelayedSubmission) -> bytes:
         person = self._people.book.with_account(submission.account)
         if person is None:
             raise RelayRefusedError("the host no longer knows this person")

@@ -15,9 +15,9 @@ from aiohttp import web
 
 from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
-from hydra_node.gateway.people.access import REMOVED, check_again, person_of
-from hydra_node.gateway.people.book import PersonBook, PersonState
+from hydra_node.gateway.people.access import REMOVED, person_of, reload_person
 from hydra_node.gateway.people.relayer import PeopleRelayer
+from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment
 from hydra_node.web.server import parse_query
 
@@ -35,7 +35,7 @@ class _WithdrawalQuery(msgspec.Struct):
 class PeopleDataApi(CampaignApi):
     """Takes the uploads of the people in a `book`, and keeps those that wait in the folder `scratch`."""
 
-    def __init__(self, relayer: PeopleRelayer, book: PersonBook, scratch: Path) -> None:
+    def __init__(self, relayer: PeopleRelayer, book: PeopleStore, scratch: Path) -> None:
         super().__init__(relayer)
         self._people_relayer = relayer
         self._book = book
@@ -64,7 +64,7 @@ class PeopleDataApi(CampaignApi):
                 async for chunk in read_chunks(request, uploads.max_bytes(policy)):
                     spool.write(chunk)
                 async with self._workers:
-                    if check_again(self._book, person).state is PersonState.REMOVED:
+                    if reload_person(self._book, person).state is PersonState.REMOVED:
                         raise web.HTTPForbidden(text=REMOVED)
                     spool.seek(0)
                     body = bytearray(await asyncio.to_thread(spool.read))
@@ -76,6 +76,6 @@ class PeopleDataApi(CampaignApi):
         query, person = parse_query(request, _WithdrawalQuery), person_of(request)
         commitment = bytes.fromhex(query.commitment[2:])
         async with self._turns[person.secret], self._withdrawing:
-            check_again(self._book, person)
+            reload_person(self._book, person)
             await asyncio.to_thread(self._people_relayer.withdraw, query.campaign, commitment, person)
         return web.json_response({})

@@ -71,7 +71,7 @@ class Person:
         return f"{page_url.rstrip('/')}/#person={self.secret}"
 
 
-class PersonBook:
+class PeopleStore:
     """The people of one hosted network. Any thread may call the methods, and a change is durable when it returns."""
 
     def __init__(self, reader: sqlite3.Connection, writer: sqlite3.Connection) -> None:
