@@ -121,11 +121,12 @@ async def test_the_sandbox_of_a_campaign(
     )
     submissions = [campaign.StoredSubmission(1, "ann", job.add(pack(items[60:])), count)]
     workers = Workers()
-    scoring = campaign.Scoring(workers, 1, campaign.CampaignFiles.of(policy, job.ipfs, tmp_path / "features"), 60)
+    scoring = campaign.Scoring(workers, 1, policy, job.ipfs, tmp_path / "features")
+    await scoring.count_reference()
     await scoring.rehearse()
     confined = await scoring.score(submissions, 0)
 
-    grant = scoring.campaign.caching_grant
+    grant = scoring.caching_grant
     assert await workers.run("kernels", partial(escapes.compiled_here), workers.limits(0), grant) == []
     assert call_once(partial(escapes.attempt, targets), workers.limits(0), grant) == []
     monkeypatch.setattr(campaign, "PipedClient", lambda: job.ipfs)

@@ -59,7 +59,7 @@ class Validator:
         recovery = Recovery(services.host.directory, services.report)
         await recovery.run(self._register)
         may_read = partial(may_read_rows, services.host, services.watch.client)
-        serve_checks(services.host, lambda campaign, ids: CheckLog.of(services, campaign).read(ids), may_read)
+        serve_checks(services.host, lambda campaign, ids: CheckLog(services, campaign).read(ids), may_read)
         async with in_background(
             recovery.watch_disk(),
             recovery.run(services.watch.run),
@@ -81,7 +81,7 @@ class Validator:
         watch = self.services.watch
         policy = self.policy or Policy(watch.client.currency)
         await watch.until_time(1)
-        agenda = await watch.call(Agenda.load, self.services, "serve")
+        agenda = await watch.call(Agenda, self.services, "serve")
         started: set[int] = set()
 
         async def serve(job_id: int) -> None:

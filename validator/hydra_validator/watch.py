@@ -116,15 +116,12 @@ class Watch:
         """Wait for the beacon's seed that was unknown when `event` occurred. Raises SeedUnavailableError."""
         if event.block_hash not in self._seeds:
             await self.until_time(await self.call(beacon.seed_time, self.client, event))
-            self._seeds[event.block_hash] = await self._fetch_seed(event)
+            deadline = time.monotonic() + SEED_SECONDS
+            while event.block_hash not in self._seeds:
+                try:
+                    self._seeds[event.block_hash] = await self.call(beacon.seed_after, self.client, event)
+                except beacon.SeedUnavailableError:
+                    if time.monotonic() > deadline:
+                        raise
+                    await asyncio.sleep(SEED_RETRY_SECONDS)
         return self._seeds[event.block_hash]
-
-    async def _fetch_seed(self, event: ContractEvent) -> bytes:
-        deadline = time.monotonic() + SEED_SECONDS
-        while True:
-            try:
-                return await self.call(beacon.seed_after, self.client, event)
-            except beacon.SeedUnavailableError:
-                if time.monotonic() > deadline:
-                    raise
-            await asyncio.sleep(SEED_RETRY_SECONDS)

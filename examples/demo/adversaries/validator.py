@@ -60,7 +60,7 @@ class FreeRide(CopyCommitment):
     """Computes nothing at all: it waits for the other members, and then repeats what they have said."""
 
     async def _assess(self) -> float:
-        await self._watch.until(lambda: self._job.started_at)
+        await self._watch.until(lambda: self._judge.job.started_at)
         return 0.0
 
     async def _follow(self) -> None:
@@ -87,7 +87,7 @@ class FalseResult(JobAgent):
         honest = await super()._ballot(inputs, None)
         ipfs = self._judge.services.host.ipfs
         tree = RewardTree(
-            self._job_id, [Reward(self._me.lower(), self._job.reward - self._job.validator_fee, bytes(32))]
+            self._job_id, [Reward(self._me.lower(), self._judge.job.reward - self._judge.job.validator_fee, bytes(32))]
         )
         document: Any = await asyncio.to_thread(ipfs.get_node, Cid.parse(honest.result.evidence_cid))
         document.update(leaves=tree.leaves(), total=str(tree.total))

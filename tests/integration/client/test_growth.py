@@ -13,7 +13,6 @@ from hydra_node import Client, Config
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 from hydra_node.system.sandbox import process
-from hydra_validator.audit import member
 from tests.support.commands import PASSWORD, save
 from tests.support.growth import WATCHER, Watched, check_growth, tiny_job
 
@@ -31,7 +30,6 @@ def test_a_job_without_trainers_keeps_no_sandbox_of_a_validator(
         children = [each.info for each in psutil.process_iter(["ppid", "cmdline"]) if each.info["ppid"] == os.getpid()]
         return sum("hydra_node.system.sandbox" in (each["cmdline"] or ()) for each in children)
 
-    monkeypatch.setattr(member, "REST_AFTER_SECONDS", 0)
     monkeypatch.setattr(process, "MAX_IDLE_SECONDS", 1)
     sponsor, vera, tom = (
         Client(Config(home=tmp_path, wallet=name), password=PASSWORD) for name in ("sue", "vera", "tom")

@@ -256,7 +256,7 @@ async def test_submissions_are_checked_while_a_campaign_is_open_and_after_a_rest
         campaign = await open_campaign(world, host)
         form_committee(client, campaign.id)
         data = campaign.data()
-        log = CheckLog.of(services, campaign.id)
+        log = CheckLog(services, campaign.id)
         serve_checks(host, lambda _, submissions: log.read(submissions), may_read=lambda *_: True)
 
         async def submit_and_check(*, raw_leaves: bool) -> CheckedSubmission:

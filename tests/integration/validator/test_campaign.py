@@ -56,7 +56,7 @@ def restart_with_stale_secret(validator: ValidatorProcess, data: Path, restore_s
     validator.kill()
     restore_secret()
     # A job leaves the agenda only after its ballots are deleted, so such a crash leaves it there.
-    [agenda] = data.glob("agendas/*-serve.json")
+    [agenda] = data.glob("pending/*/serve.json")
     agenda.write_text(json.dumps({"1": 0}))
     validator.start()
 

@@ -93,7 +93,7 @@ async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(
             await services.watch.until_time(chain_time(member.rpc))
             for _ in range(2):  # a deletion that had begun would have ended
                 await services.watch.next_update()
-            assert not retention._has_expired(services, job_id)
+            assert services.watch.now <= retention._expiry(services, job_id)
             assert store.has(dataset) and store.has(model)
             skip_time(member, 2 * retention.DAY_SECONDS)
             await eventually(lambda: not (store.has(dataset) or store.has(model)), "the deletion", 60)

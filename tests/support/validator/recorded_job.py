@@ -113,7 +113,7 @@ class RecordedJob:
 
     async def result(self, round_: TrainingRound, vote: VoteInputs | None = None) -> Result:
         """Compute a round's result, and store its document. By default, nobody has reported anything missing."""
-        reports = Reports.of(vote or vote_of(round_))
+        reports = Reports(vote or vote_of(round_))
         inputs = await round_.inputs(reports, trusting=reports)
         result, block = settlement.settle(inputs, settlement.rewards(inputs))
         self.ipfs.put_block(Cid.parse(result.evidence_cid), block)

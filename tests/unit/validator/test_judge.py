@@ -17,8 +17,8 @@ from hydra_validator.committee.judge import VoteInputs, reimburse
     ],
 )
 def test_only_a_quorum_excludes_an_input(reports: tuple[tuple[int, bytes], ...], excluded: bool) -> None:
-    exclusion = VoteInputs(cast(Any, None), 1, 12, reports).exclusion({b"holds": True, b"lacks": False}.get)
-    assert exclusion(lambda held: not held) is excluded
+    inputs = VoteInputs(cast(Any, None), 1, 12, reports)
+    assert inputs.has_quorum(lambda report: report == b"lacks") is excluded
 
 
 def test_only_those_who_gain_from_an_appeal_reimburse_it() -> None:

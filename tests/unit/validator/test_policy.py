@@ -1,22 +1,27 @@
 """A validator's decisions about its own money."""
 
+from functools import partial
 from unittest.mock import MagicMock
 
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import BallotRevealed, PayoutSuspended, VoteOpened
+from hydra_node.errors import HydraError
 from hydra_validator.committee import funds
 from hydra_validator.committee.judge import Opinion, UnsuitableJobError
-from hydra_validator.committee.policy import Policy, StakeCover, stake_cover
+from hydra_validator.committee.policy import Policy
 from tests.support.events import FakeHistory, make_event
 
 
-@pytest.mark.parametrize(
-    ("needed", "cover"), [(60, StakeCover.AVAILABLE), (100, StakeCover.HELD_BY_OTHER_JOBS), (101, StakeCover.TOO_SMALL)]
-)
-def test_a_validator_waits_only_for_stake_that_other_jobs_can_release(needed: int, cover: StakeCover) -> None:
-    assert stake_cover(needed, active=100, allocated=40) is cover
+def test_a_validator_waits_only_for_stake_that_other_jobs_can_release() -> None:
+    check = partial(Policy(HYDRA_TOKEN).check_stake, bond=0, active=100, allocated=40)
+    check(60)
+    with pytest.raises(HydraError, match="other jobs hold") as waiting:
+        check(100)
+    assert not isinstance(waiting.value, UnsuitableJobError)
+    with pytest.raises(UnsuitableJobError, match="stake more"):
+        check(101)
 
 
 def test_only_the_default_budget_stretches_and_only_for_a_result_that_may_be_false() -> None:
@@ -44,6 +49,6 @@ def test_a_suspended_payout_is_finished_before_the_fees_are_collected(monkeypatc
 @pytest.mark.parametrize(("setting", "limit"), [(None, 100), (7, 7), (300, 300)])
 def test_a_bond_above_the_validators_limit_is_refused(setting: int | None, limit: int) -> None:
     policy = Policy(HYDRA_TOKEN, max_bond=setting)
-    policy.check_bond(limit, stake=400)
+    policy.check_stake(0, limit, active=400, allocated=0)
     with pytest.raises(UnsuitableJobError, match="--max-bond"):
-        policy.check_bond(limit + 1, stake=400)
+        policy.check_stake(0, limit + 1, active=400, allocated=0)

@@ -8,7 +8,7 @@ from functools import partial
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result
-from hydra_node.chain.contracts.lifecycle import job_state, training_terms
+from hydra_node.chain.contracts.lifecycle import training_terms
 from hydra_node.compute.engine.attachments import execution_hash
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.compute.inputs import input_bytes
@@ -47,8 +47,6 @@ class TrainingJudge(Judge):
 
     def __init__(self, services: Services, job_id: int) -> None:
         super().__init__(services, job_id)
-        self._watch = services.watch
-        self._client = services.watch.client
         self._clock = certification_timing.committee_timing(self._client.deployment.chain_id)
         self._bench: Workbench | None = None
         self._report = partial(services.report_job, job_id)
@@ -60,8 +58,8 @@ class TrainingJudge(Judge):
     async def run(self) -> None:
         """Recover bonds after each final round, and delete what the job no longer needs."""
         rounds = 0
-        while not self._watch.find(events.JobEnded, job_id=self.job_id, final=True):
-            settled = self._watch.find(events.RoundSettled, job_id=self.job_id, final=True)
+        while not self.has_ended():
+            settled = self._find(events.RoundSettled, final=True)
             if len(settled) > rounds:
                 await self._clean_up_round(settled[-1])
                 rounds = len(settled)
@@ -74,7 +72,7 @@ class TrainingJudge(Judge):
 
     async def assess(self) -> float:
         bench = await self._load()
-        if job_state(self._client.history, self.job_id).started_at:
+        if self.job.started_at:
             return 0.0  # a juror needs the model only for accusations
         self._samples_per_s = await workbench.assess(bench, self._loading)
         # The stored blocks count, since a manifest can understate its size.
@@ -89,8 +87,7 @@ class TrainingJudge(Judge):
         bench = await self._load()
         if not self._samples_per_s:  # another process has accepted the job
             self._samples_per_s = await bench.compute("the model", partial(sandboxed.measure, bench.setting))
-        job = job_state(self._client.history, self.job_id)
-        timing = AuditTiming(bench.spec, bench.terms, self._clock, job.duration, job.window, self._samples_per_s)
+        timing = AuditTiming(bench.spec, bench.terms, self._clock, self.job.duration, bench.window, self._samples_per_s)
         # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.
         secret = self.services.host.identity.sign(bench.protocol.encode(), domain="audit-sampling")
         self._member = CommitteeMember(bench, Sampling(bench.spec, bench.terms, self._tickets_share(), secret), timing)
@@ -101,7 +98,7 @@ class TrainingJudge(Judge):
 
     def _tickets_share(self) -> float:
         """Return this validator's part of the committee's tickets."""
-        draws = self._watch.find(events.CommitteeDrawn, job_id=self.job_id)
+        draws = self._find(events.CommitteeDrawn)
         return draws[-1].holders.count(self._client.address) / len(draws[-1].holders) if draws else 1.0
 
     async def _keep_segments(self, bench: Workbench) -> None:
@@ -109,15 +106,14 @@ class TrainingJudge(Judge):
         kept = 0
         while True:
             with contextlib.suppress(ContentNotFoundError):  # it is tried again, and a round reports its absence
-                for certification in certified_head_of(self._client.history, self.job_id).certifications[kept:]:
+                for certification in certified_head_of(self._history, self.job_id).certifications[kept:]:
                     await bench.segment(certification)
                     kept += 1
             await self._watch.next_update()
 
     async def wants_round(self) -> bool:
-        find = partial(self._watch.find, job_id=self.job_id)
-        since = max((event.timestamp for event in find(events.RoundOpened)), default=0)
-        return any(event.timestamp >= since for event in (*find(events.Certified), *find(events.Accused)))
+        since = max((event.timestamp for event in self._find(events.RoundOpened)), default=0)
+        return any(event.timestamp >= since for event in (*self._find(events.Certified), *self._find(events.Accused)))
 
     async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
         round_ = await self._round_of(opened)
@@ -129,7 +125,7 @@ class TrainingJudge(Judge):
 
     async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         round_ = await self._round_of(inputs.opened)
-        reports = Reports.of(inputs)
+        reports = Reports(inputs)
         own = await round_.inputs(reports, trusting=reports)
         if contested is None:
             ruling = settlement.Ruling(settlement.rewards(own))
@@ -141,8 +137,8 @@ class TrainingJudge(Judge):
     async def _rule_on_appeal(
         self, round_: TrainingRound, jury: Reports, own: RoundInputs, contested: ProposedResult
     ) -> settlement.Ruling:
-        committee = Reports.of(contested.inputs)
-        fee = job_state(self._client.history, self.job_id).validator_fee
+        committee = Reports(contested.inputs)
+        fee = self.job.validator_fee
         if round_.can_recompute(committee, jury):
             return settlement.rule_on_appeal(own, await round_.inputs(committee, trusting=jury), contested, fee)
         certified = len(round_.certifications)
@@ -153,15 +149,12 @@ class TrainingJudge(Judge):
         return settlement.rule_on_appeal(own, theirs, contested, fee, pay_only=True)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
-        async def too_late() -> Opinion:
-            await self._watch.until_time(deadline)
-            return Opinion.UNKNOWN
-
-        return await race(self._check(proposal), too_late())
+        opinion: Opinion | None = await race(self._check(proposal), self._watch.until_time(deadline))
+        return opinion or Opinion.UNKNOWN
 
     async def _check(self, proposal: ProposedResult) -> Opinion:
         round_ = await self._round_of(proposal.inputs.opened)
-        reports = Reports.of(proposal.inputs)
+        reports = Reports(proposal.inputs)
         by_jury = proposal.challenger and not self._watch.find(events.ResultProposed, vote_id=proposal.inputs.vote_id)
         try:
             # The pay comes first, so that a false one is appealed even by a validator that cannot run the model.
@@ -217,19 +210,18 @@ class TrainingJudge(Judge):
         """Return whether the segments that a vote excluded can be fetched and are worth more than an appeal."""
         bench = await self._load()
         omitted = Counter[str]()
-        first = round_.previous.segments + Reports.of(vote).segments(len(round_.certifications))
+        first = round_.previous.segments + Reports(vote).segments(len(round_.certifications))
         with contextlib.suppress(ContentNotFoundError):
             for index in range(first, len(round_.head.certifications)):
                 segment = await round_.segment(index)
                 if segment is None:
                     break
-                omitted.update(segment.paid.samples)
-        fee = job_state(self._client.history, self.job_id).validator_fee
-        return omitted.total() * bench.terms.rate_per_sample > 2 * fee
+                omitted.update(segment.samples)
+        return omitted.total() * bench.terms.rate_per_sample > 2 * self.job.validator_fee
 
     async def _witness(self, round_: TrainingRound, vote: VoteInputs) -> int:
         """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
-        if not Reports.of(vote).has_state():
+        if not Reports(vote).has_state():
             return 0
         bench = await self._load()
         try:
@@ -255,9 +247,8 @@ class TrainingJudge(Judge):
     async def _load(self) -> Workbench:
         def load() -> Workbench:
             spec = workbench.checked_spec(self.services, self.job_id)
-            terms = training_terms(self._client.history, self.job_id)
-            window = job_state(self._client.history, self.job_id).window
-            return Workbench(self.services, self.job_id, spec, terms, window)
+            terms = training_terms(self._history, self.job_id)
+            return Workbench(self.services, self.job_id, spec, terms, self.job.window)
 
         if self._bench is None:
             loaded = await asyncio.get_running_loop().run_in_executor(self._loading, load)
@@ -270,8 +261,8 @@ class TrainingJudge(Judge):
         return self._round
 
     async def _clean_up_round(self, settled: events.RoundSettled) -> None:
-        (opened,) = self._watch.find(events.RoundOpened, job_id=self.job_id, round=settled.round)
-        accused = self._watch.find(events.Accused, job_id=self.job_id)
+        (opened,) = self._find(events.RoundOpened, round=settled.round)
+        accused = self._find(events.Accused)
         covered = [event for event in accused if event.position() < opened.position()]
         judged = {accusation_tag(event) for event in covered} - self._kept_evidence()
         if self._client.sender is not None:
@@ -285,11 +276,11 @@ class TrainingJudge(Judge):
 
     def _kept_evidence(self) -> set[str]:
         """Return the tags of the files that stay as long as the model. A slashed gateway traces its liar with them."""
-        upheld = list(convictions(self._client.history, self.job_id).values())
+        upheld = list(convictions(self._history, self.job_id).values())
         return {accusation_tag(accused) for accused in upheld[:KEPT_CONVICTIONS]}
 
     async def _release_bonds(self) -> None:
-        if self._client.sender is not None and self._watch.find(events.Accused, job_id=self.job_id):
+        if self._client.sender is not None and self._find(events.Accused):
             await self._watch.call(registration.release_bonds, self._client)
 
     def _delete_all(self) -> None:
@@ -301,7 +292,7 @@ class TrainingJudge(Judge):
             filesystem.remove(folder)
         if not any(tags.read(host.store, pin)[0].startswith(prefix) for pin in host.store.pins()):
             return
-        rounds = settlements.settled_rounds(self._client.history, self.job_id)
+        rounds = settlements.settled_rounds(self._history, self.job_id)
         model = prefix + settlements.read(host.ipfs, rounds[-1]).model if rounds else ""
         kept = {model, *self._kept_evidence()}
         tags.discard(host.store, lambda name: name.startswith(prefix) and name not in kept)

@@ -49,9 +49,6 @@ from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import ValidatorTopic
 
-REST_AFTER_SECONDS = 60.0
-"""How long a job that no trainer has joined keeps its sandboxes."""
-
 
 class MissedSteps:
     """Draws replays from the certified steps after `head` that a member has not followed.
@@ -90,8 +87,7 @@ class MissedSteps:
                 for certification in missed:
                     await self._draw_from_segment(certification)
         except HydraError as error:
-            text = f"could not sample all of the steps {self.step:,} to {head.step - 1:,}: {error}"
-            bench.report(Notice(text))
+            bench.report(Notice(f"could not sample all of the steps {self.step:,} to {head.step - 1:,}: {error}"))
         self._move_to(head.step, head.state)
 
     async def _draw_from_segment(self, certification: Certification) -> None:
@@ -177,7 +173,6 @@ class CommitteeMember:
         self._lottery = Lottery()
         self._position: _Position | None = None
         self._refusals = deque[str](maxlen=64)  # the latest that were reported
-        self._is_resting = False
 
     @property
     def has_finished(self) -> bool:
@@ -203,11 +198,12 @@ class CommitteeMember:
                 group.create_task(self._sources.watch(self._peers, self._applicants))
                 group.create_task(self._keep_observing())
                 group.create_task(self._draw_lots())
-                group.create_task(self._follow())
                 group.create_task(self._move_head())
-                group.create_task(self._replayer.run())
                 group.create_task(self._judge_accusations())
-                group.create_task(self._rest_until_joined())
+                # These two keep a sandbox each, 500 MB even for a tiny model, and the first trainer may take days.
+                await self._watch.until(lambda: self._history.latest(TrainerJoined, job_id=self._job_id))
+                group.create_task(self._follow())
+                group.create_task(self._replayer.run())
 
     async def audit_next_step(self, position: _Position) -> bool:
         """Fetch and check the next step, draw its replays, and agree to certify it. False if nobody has it."""
@@ -248,21 +244,6 @@ class CommitteeMember:
                 return True
         return False
 
-    async def _rest_until_joined(self) -> None:
-        """Give up the sandboxes while the job waits for its first trainer, which may take days.
-
-        They are opened in advance because trainers usually come at once. Even for a tiny model, they take 500 MB.
-        """
-        await asyncio.sleep(REST_AFTER_SECONDS)
-        while not self._history.latest(TrainerJoined, job_id=self._job_id):
-            self._is_resting = True
-            self._bench.close()  # every time, since it spares a sandbox that is still loading
-            await self._watch.next_update()
-        if self._is_resting:
-            self._is_resting = False
-            with contextlib.suppress(HydraError):  # the first replay tries again, and reports a failure
-                await self._bench.compute("the model", partial(sandboxed.load_model, self._bench.setting))
-
     # Following
 
     async def _follow(self) -> None:
@@ -281,8 +262,7 @@ class CommitteeMember:
         position = self._position
         self._missed.on_head(self._certifier.head)
         if not self._certifier.head.launch:
-            if not self._is_resting:
-                await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
+            await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
             return False
         if position is None or self._has_left_head(position):
             return await self._resume()

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
@@ -32,14 +32,6 @@ STATE_SHARE = 1 / 4
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class Segment:
-    """A valid segment: what it pays, and the digests of its records."""
-
-    paid: PaidSegment
-    records: frozenset[bytes]
-
-
 class TrainingRound:
     """A round as the chain stood when it opened. Its methods fetch inputs, and raise StorageError if they cannot."""
 
@@ -52,7 +44,7 @@ class TrainingRound:
         self.accusations = open_accusations(client.history, bench.job_id, before=opened)
         self._bench = bench
         self._enrollment = enrollment_of(client, bench.job_id, before=opened)
-        self._segments: dict[int, Segment | None] = {}
+        self._segments: dict[int, PaidSegment | None] = {}
         self._findings: dict[int, JudgedAccusation] = {}
         self._undelivered: set[int] = set()
         self._lacks_segment = False
@@ -217,12 +209,12 @@ class TrainingRound:
                 segment = await self.segment(index)
                 if segment is None:
                     break
-                segments.append(segment.paid)
+                segments.append(segment)
         return segments
 
     # Single inputs
 
-    async def segment(self, index: int) -> Segment | None:
+    async def segment(self, index: int) -> PaidSegment | None:
         """Return the job's segment number `index`, or None if the committee has certified something invalid."""
         if index not in self._segments:
             certification = self.head.certifications[index]
@@ -230,7 +222,7 @@ class TrainingRound:
             self._segments[index] = await self._bench.transfer(lambda: self._validate(certification, steps))
         return self._segments[index]
 
-    def _validate(self, certification: Certification, steps: list[SignedStep] | None) -> Segment | None:
+    def _validate(self, certification: Certification, steps: list[SignedStep] | None) -> PaidSegment | None:
         if steps is None:
             return None
         spec = self._bench.spec
@@ -245,15 +237,15 @@ class TrainingRound:
             if not record.has_assigned_samples() or sum(record.samples) > spec.global_batch:
                 return None
             samples.update(dict(zip(record.contributors, record.samples, strict=True)))
-        paid = PaidSegment(samples, [step.metrics() for step in steps])
-        return Segment(paid, frozenset(records.digest(step.record) for step in steps))
+        digests = frozenset(records.digest(step.record) for step in steps)
+        return PaidSegment(samples, [step.metrics() for step in steps], digests)
 
     async def finding(self, accused: Accused) -> JudgedAccusation:
         """Judge an accusation on this machine. Also raises CouldNotCheckError."""
         judgment = await self._bench.judgment(accused)
-        finding = (
-            JudgedAccusation(judgment, await self._is_certified(judgment)) if judgment.culprits else JudgedAccusation()
-        )
+        finding = JudgedAccusation()
+        if judgment.culprits:
+            finding = JudgedAccusation(judgment, await self._is_certified(judgment))
         self._findings[accused.number] = finding
         return finding
 

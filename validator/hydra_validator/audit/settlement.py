@@ -8,7 +8,7 @@ those are, and whomever they were shown to, honest jurors cast the same ballot.
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -33,6 +33,7 @@ class PaidSegment:
 
     samples: Mapping[str, int]
     metrics: Sequence[StepMetrics]
+    records: frozenset[bytes] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,21 +236,15 @@ class Holdings(msgspec.Struct, frozen=True):
 class Reports:
     """The well-formed reports of one vote, with their weights."""
 
-    def __init__(self, reports: Sequence[tuple[int, Holdings]], quorum: int, *, by_jury: bool) -> None:
-        self._reports = reports
-        self._quorum = quorum
-        self._by_jury = by_jury
-
-    @classmethod
-    def of(cls, vote: VoteInputs) -> Self:
-        """Decode the reports of a vote."""
+    def __init__(self, vote: VoteInputs) -> None:
         decoded = [(weight, Holdings.decode(data)) for weight, data in vote.reports]
-        return cls([(weight, held) for weight, held in decoded if held is not None], vote.quorum, by_jury=vote.by_jury)
+        self._reports = [(weight, held) for weight, held in decoded if held is not None]
+        self._vote = vote
 
     @property
     def are_binding(self) -> bool:
         """Whether ballots adopt the reported outcomes. Members never do, since their stake backs what they vote for."""
-        return self._by_jury and self._has_quorum(lambda _: True)
+        return self._vote.by_jury and self._has_quorum(lambda _: True)
 
     def segments(self, certified: int) -> int:
         """Return how many of the newly `certified` segments count: all before the first that a quorum lacks."""
@@ -287,7 +282,7 @@ class Reports:
         return not self._has_quorum(lambda held: held.segments <= index)
 
     def _has_quorum(self, says: Callable[[Holdings], bool]) -> bool:
-        return sum(weight for weight, held in self._reports if says(held)) >= self._quorum
+        return sum(weight for weight, held in self._reports if says(held)) >= self._vote.quorum
 
     def _agreed(self, value_of: Callable[[Holdings], T | None]) -> T | None:
         support = Counter[bytes]()
@@ -295,6 +290,6 @@ class Reports:
             value = value_of(held)
             key = msgspec.msgpack.encode(value, order="deterministic")
             support[key] += weight
-            if support[key] >= self._quorum:  # a quorum is a majority, so no other value can have one
+            if support[key] >= self._vote.quorum:  # a quorum is a majority, so no other value can have one
                 return value
         return None

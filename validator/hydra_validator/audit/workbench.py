@@ -18,7 +18,6 @@ import msgspec
 from hydra_node.chain.bindings.events import Accepted, Accused, DrawRequested, JobOpened, VoteOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state, opening_event
-from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.compute.engine.profiler import check_memory, state_bytes
@@ -46,7 +45,7 @@ from hydra_node.system.threads import ShrinkingPool
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.replay_queue import ReplayQueue
 from hydra_validator.committee.files import read_chunks
-from hydra_validator.committee.judge import Services, UnsuitableJobError
+from hydra_validator.committee.judge import Services, UnsuitableJobError, deployment_folder
 from hydra_validator.committee.resources import free_disk
 from hydra_validator.committee.retention import input_tag, keep_as
 
@@ -90,46 +89,45 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
 async def assess(bench: "Workbench", thread: Executor) -> float:
     """Try a job before accepting it, and return this machine's samples per second. Downloads block `thread`."""
     services = bench.services
-    setting = bench.setting
-    terms = bench.terms
-    job_id = setting.job_id
-    spec = setting.spec
+    client = services.watch.client
+    job_id = bench.job_id
+    spec = bench.spec
     workers = services.workers
-    state = job_state(services.watch.client.history, job_id)
+    state = job_state(client.history, job_id)
     loop = asyncio.get_running_loop()
     with _declining():
         await loop.run_in_executor(thread, checked_spec, services, job_id)  # declining an earlier draw has unpinned it
-        ceilings = await loop.run_in_executor(thread, lambda: services.watch.client.ceilings)
+        ceilings = await loop.run_in_executor(thread, lambda: client.ceilings)
         size = await loop.run_in_executor(thread, input_bytes, services.host.ipfs, spec)
         estimate.check_ceilings(ceilings, spec, size)
         start_in_advance(bench.grant, sandboxed.__name__)
         await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
         # On a hosted network, accepting the job gives its inputs to its sponsor and trainers. See `protocol.access`.
-        for cid in (opening_event(services.watch.client.history, job_id).terms.spec_cid, spec.program, spec.dataset):
+        for cid in (opening_event(client.history, job_id).terms.spec_cid, spec.program, spec.dataset):
             await services.host.exchange.require_possession(state.sponsor, Cid.parse(cid))
-        if spec.steps * spec.global_batch * terms.rate_per_sample > state.reward - state.validator_fee:
+        if spec.steps * spec.global_batch * bench.terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
-        deterrence.check_stake(spec, terms, services.watch.client.currency)
+        deterrence.check_stake(spec, bench.terms, client.currency)
 
         async with workers.trial():
             memory = _DECODED_SIZE * min(size, PROGRAM_EXTRA_BYTES)
             limits = workers.limits(memory / _SLOWEST_LOADING, memory)
-            call = partial(sandboxed.working_bytes, setting)
+            call = partial(sandboxed.working_bytes, bench.setting)
             working = await workers.run(f"the graphs of job {job_id}", call, limits, bench.grant)
             estimate.check_ceilings(ceilings, spec, 0, working)
 
             memory += state_bytes(spec) + working
             seconds = size / _SLOWEST_READING + memory / _SLOWEST_LOADING
             limits = workers.limits(min(seconds, state.window), memory)
-            rehearsal = partial(sandboxed.rehearse, setting, state.window)
+            rehearsal = partial(sandboxed.rehearse, bench.setting, state.window)
             subject = f"the model and the samples of job {job_id}"
             samples_per_s, worst_step_seconds = await workers.run(subject, rehearsal, limits, bench.grant)
 
-    clock = certification_timing.committee_timing(services.watch.client.deployment.chain_id)
+    clock = certification_timing.committee_timing(client.deployment.chain_id)
     needed = estimate.shortest_window(spec, samples_per_s, size, clock)
     if state.window < needed:
         raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
-    needed = estimate.catch_up_seconds(spec, terms, samples_per_s, clock)
+    needed = estimate.catch_up_seconds(spec, bench.terms, samples_per_s, clock)
     if closing_seconds(state.duration, state.window) < needed:
         raise UnsuitableJobError(
             f"certifying the last steps may take {needed:,} s",
@@ -174,14 +172,8 @@ class Workbench:
         self.protocol = protocol_of(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
         self.sources = PeerJournals(services.host, self.protocol, spec)
-        self.setting = sandboxed.Setting(
-            job_id=job_id,
-            spec=spec,
-            terms=msgspec.json.encode(terms),
-            device=services.device,
-            journal=str(self.journal.folder.absolute()),
-            tag=self.tag,
-        )
+        folder = str(self.journal.folder.absolute())
+        self.setting = sandboxed.Setting(job_id, spec, msgspec.json.encode(terms), services.device, folder, self.tag)
         self._blocks = BlockService(services.host.ipfs, self.tag)
         self._blocks.allow(spec.program, spec.dataset)
         self.grant = Grant(Reach.of(services.device), self.journal.folder.parent, self._blocks.serve, compile_kernels)
@@ -372,6 +364,4 @@ def accusation_tag(accused: Accused) -> str:
 
 def journal_of(services: Services, job_id: int) -> Journal:
     """Return a validator's journal of a job. Blocking."""
-    client = services.watch.client
-    network = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
-    return Journal(services.host.directory / "audit" / network / f"job-{job_id}" / "journal")
+    return Journal(deployment_folder(services, "audit") / f"job-{job_id}" / "journal")

@@ -14,7 +14,6 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from pathlib import Path
 
 import msgspec
 
@@ -38,16 +37,11 @@ CREATE TABLE IF NOT EXISTS checks (submission INTEGER PRIMARY KEY, cid TEXT NOT 
 """
 
 
-@dataclass(frozen=True)
 class CheckLog:
     """The checks of one campaign, in a SQLite file that no sandbox can reach. All methods block."""
 
-    path: Path
-
-    @classmethod
-    def of(cls, services: Services, campaign: int) -> "CheckLog":
-        """Return the log of a campaign, which is deleted together with the campaign's data."""
-        return cls(job_folder(services, campaign) / "checks.sqlite")
+    def __init__(self, services: Services, campaign: int) -> None:
+        self.path = job_folder(services, campaign) / "checks.sqlite"  # deleted together with the campaign's data
 
     def add(self, check: CheckedSubmission, cid: str) -> None:
         """Record the check of a submission whose payload has this `cid`."""
@@ -114,6 +108,9 @@ class Checker:
             arrived = (each for each in self.arrived() if each.id not in seen)
             return [each for each in arrived if self.failures[each.id] < MAX_FAILURES]
 
+        def is_over() -> bool:
+            return time.monotonic() > idle_until or workers.is_memory_wanted or self.has_closed()
+
         async with self.scoring.checking() as check:
             while waiting := unseen():
                 for submission in waiting:
@@ -131,15 +128,8 @@ class Checker:
                         self.checked[submission.id] = submission.cid
                     else:
                         idle_seconds += IDLE_FACTOR * (time.monotonic() - started)
-                await self._wait(idle_seconds, lambda: bool(unseen()))
-
-    async def _wait(self, seconds: float, has_work: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + seconds
-
-        def is_over() -> bool:
-            return time.monotonic() > deadline or self.services.workers.is_memory_wanted or self.has_closed()
-
-        await self.services.watch.until(lambda: is_over() or has_work())
+                idle_until = time.monotonic() + idle_seconds
+                await self.services.watch.until(lambda: is_over() or unseen())
 
     def _is_due(self, submission: StoredSubmission) -> bool:
         return self.checked.get(submission.id) != submission.cid and self.failures[submission.id] < MAX_FAILURES

@@ -5,12 +5,12 @@ import hashlib
 import math
 from collections import Counter
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from hydra_node.chain.bindings.events import JobEnded, ResultProposed, RoundOpened
-from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
+from hydra_node.chain.bindings.events import ResultProposed, RoundOpened
+from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Result
 from hydra_node.chain.contracts import ceilings, lifecycle
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError, UnsupportedModelError
@@ -68,13 +68,6 @@ _UNUSABLE = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class _Campaign:
-    policy: CampaignPolicy
-    payloads: Payloads
-    scoring: Scoring
-
-
 class CampaignJudge(Judge):
     """Scores one campaign.
 
@@ -86,46 +79,41 @@ class CampaignJudge(Judge):
     def __init__(self, services: Services, job_id: int) -> None:
         super().__init__(services, job_id)
         self._host = services.host
-        self._watch = services.watch
-        self._client = services.watch.client
-        self._history = self._client.history
-        self._find = partial(self._history.find, job_id=job_id)
-        self._loaded: _Campaign | None = None
+        self._loaded: Payloads | None = None
         self._loading = asyncio.Lock()
         self._first_requested_at: int | None = None  # chain time, in a vote
         self._failed_checks = Counter[int]()  # by submission; `run` is called again after a failure
         self._scores: dict[tuple[bytes, frozenset[Reveal]], CampaignScore] = {}
 
     async def run(self) -> None:
-        await self._watch.until(lambda: self._has_ended() or self._is_member())
+        await self._watch.until(lambda: self.has_ended() or self._is_member())
         if self._is_member():
             await self._check_submissions()
-        await self._watch.until(self._has_ended)
+        await self._watch.until(self.has_ended)
         await asyncio.to_thread(filesystem.discard, self._features_folder)
         self.services.custody.campaigns.pop(self.job_id, None)
         if self._loaded:
-            self._loaded.payloads.close()
+            self._loaded.close()
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
 
     async def _check_submissions(self) -> None:
         """Check every submission that arrives. The last checks may come after the pay, which does not wait for them."""
-        log = CheckLog.of(self.services, self.job_id)
+        log = CheckLog(self.services, self.job_id)
         checked = await asyncio.to_thread(log.payloads)
-        if self._has_ended() and (not checked or all(each.id in checked for each in self._reveals())):
+        if self.has_ended() and (not checked or all(each.id in checked for each in self._reveals())):
             return  # this also covers a campaign whose data has expired
-        campaign = await self._load()
-        payloads = campaign.payloads
+        payloads = await self._load()
 
         def arrived() -> list[sandboxed.StoredSubmission]:
             return list(filter(None, map(payloads.held.get, self._reveals())))
 
         def has_closed() -> bool:
-            return bool(self._find(RoundOpened) or self._has_ended())
+            return bool(self._find(RoundOpened) or self.has_ended())
 
-        if self._has_ended():  # after a restart, when `follow` is no longer called
+        if self.has_ended():  # after a restart, when `follow` is no longer called
             await payloads.fetch(self._reveals())
-        checker = Checker(self.services, campaign.scoring, log, arrived, has_closed, checked, self._failed_checks)
-        while await self._watch.until(lambda: checker.is_behind() or self._has_ended()) and checker.is_behind():
+        checker = Checker(self.services, payloads.scoring, log, arrived, has_closed, checked, self._failed_checks)
+        while await self._watch.until(lambda: checker.is_behind() or self.has_ended()) and checker.is_behind():
             await checker.catch_up()
 
     async def assess(self) -> float:
@@ -136,18 +124,18 @@ class CampaignJudge(Judge):
         if self._find(RoundOpened):
             return await self._assess_as_juror()
         try:
-            campaign = await self._load()
+            scoring = (await self._load()).scoring
             terms = self._terms
-            capacity = campaign.scoring.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
+            capacity = scoring.capacity(terms.max_submissions, min(scoring.policy.max_items, terms.max_items))
             # A host has chosen its sponsors and contributors. Anywhere else, they may all send the largest items.
-            usual_bytes = campaign.policy.usual_item_bytes if self._client.rpc.host_key else 0
+            usual_bytes = scoring.policy.usual_item_bytes if self._client.rpc.host_key else 0
             capacity = replace(capacity, max_total_items=terms.max_total_items, usual_item_bytes=usual_bytes)
-            capacity.check(self._job.window)
+            capacity.check(self.job.window)
             await self._watch.call(lambda: capacity.check_ceilings(self._client.ceilings))
             await asyncio.to_thread(self._check_machine, capacity)
-            if not self._job.started_at:
-                await self._fetch_models(campaign.policy)
-                await self._rehearse(campaign.scoring, capacity)
+            if not self.job.started_at:
+                await self._fetch_models(scoring.policy)
+                await self._rehearse(scoring, capacity)
         except ContentNotFoundError as error:
             remedy = "keep the sponsor's node online until the committee has formed"
             raise UnsuitableJobError(
@@ -165,20 +153,19 @@ class CampaignJudge(Judge):
         If jurors refused terms that they would have declined, a committee could accept such terms to escape appeals.
         """
         try:
-            campaign = await self._load()
+            scoring = (await self._load()).scoring
         except _UNUSABLE as error:
             raise UnsuitableJobError(str(error)) from error
-        counts = [each.item_count for each in self._reveals() if each.item_count <= campaign.policy.max_items]
+        counts = [each.item_count for each in self._reveals() if each.item_count <= scoring.policy.max_items]
         mean_count = math.ceil(sum(counts) / max(1, len(counts)))
-        capacity = campaign.scoring.capacity(len(counts), mean_count)
+        capacity = scoring.capacity(len(counts), mean_count)
         await asyncio.to_thread(self._check_machine, capacity)
         return capacity.compute_seconds
 
     async def follow(self) -> None:
-        campaign = await self._load()
-        payloads = campaign.payloads
+        payloads = await self._load()
         self.services.custody.campaigns[self.job_id] = payloads.holds
-        posted = await campaign.scoring.prompt_digests()
+        posted = await payloads.scoring.prompt_digests()
         with serve_answer_counts(self._host, self.job_id, posted, lambda: payloads.answers(self._reveals())):
             while True:
                 reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()))
@@ -187,7 +174,7 @@ class CampaignJudge(Judge):
                 await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
 
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
-        payloads = (await self._load()).payloads
+        payloads = await self._load()
         reveals = self._reveals()
         await payloads.recheck()
         if self._first_requested_at is None:
@@ -198,7 +185,7 @@ class CampaignJudge(Judge):
         await race(self._score_early(opened), self._watch.until_time(deadline))
         scorable = await self._scorable()
         undecided = {*payloads.held, *payloads.unchecked}.intersection(reveals) - scorable
-        if self._watch.now - self._first_requested_at < DELIVERY_SHARE * self._job.window:
+        if self._watch.now - self._first_requested_at < DELIVERY_SHARE * self.job.window:
             undecided |= set(reveals) - scorable - payloads.withheld
         for reveal in undecided:
             text = f"could not check submission {reveal.id}: its sandbox crashed, or time ran out"
@@ -222,7 +209,7 @@ class CampaignJudge(Judge):
         return Ballot(result, int.from_bytes(digest[:8], signed=True), fault)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
-        payloads = (await self._load()).payloads
+        payloads = await self._load()
         included = self._included(proposal.inputs)
         started = self._watch.now
         finished = await self._fetch_until(list(included), deadline)
@@ -230,7 +217,7 @@ class CampaignJudge(Judge):
         if missing.intersection(payloads.unchecked):
             raise CouldNotCheckError("could not check an included submission: its sandbox crashed or was stopped")
         if missing:
-            return Opinion.WITHHELD if finished or deadline - started >= self._job.window else Opinion.UNKNOWN
+            return Opinion.WITHHELD if finished or deadline - started >= self.job.window else Opinion.UNKNOWN
         appealed = [event for event in self._find(ResultProposed) if event.vote_id != proposal.inputs.vote_id]
         contested = proposal_of(self._history, appealed[0]) if appealed else None
         if await self._result(proposal.inputs, contested) != proposal.result:
@@ -238,20 +225,13 @@ class CampaignJudge(Judge):
         await self._fetch_until(self._reveals(), (self._watch.now + deadline) // 2)
         scorable = await self._scorable()
         omitted = (await self._earnings(proposal.inputs.opened, scorable, only=scorable - included)).total()
-        return Opinion.CENSORED if omitted > 2 * self._job.validator_fee else Opinion.HOLDS
+        return Opinion.CENSORED if omitted > 2 * self.job.validator_fee else Opinion.HOLDS
 
     # Inputs
 
-    @property
-    def _job(self) -> Job:
-        return lifecycle.job_state(self._history, self.job_id)
-
-    def _has_ended(self) -> bool:
-        return bool(self._find(JobEnded, final=True))
-
     def _is_member(self) -> bool:
         """Return whether this validator sits on the campaign's committee. Whoever only verifies has no wallet."""
-        return bool(self._job.started_at) and self._client.sender is not None and self._watch.is_member(self.job_id)
+        return bool(self.job.started_at) and self._client.sender is not None and self._watch.is_member(self.job_id)
 
     @property
     def _features_folder(self) -> Path:
@@ -267,7 +247,7 @@ class CampaignJudge(Judge):
 
     @property
     def _stall_seconds(self) -> float:
-        return min(max(self._job.window / 60, MIN_STALL_SECONDS), MAX_STALL_SECONDS)
+        return min(max(self.job.window / 60, MIN_STALL_SECONDS), MAX_STALL_SECONDS)
 
     def _reveals(self) -> list[Reveal]:
         return reveals_of(self._history, self.job_id)
@@ -279,28 +259,24 @@ class CampaignJudge(Judge):
         """Return the submissions that a vote scores or, `with_undecided`, all that keep their bonds."""
         size = self._report_bytes
 
-        def lacking_in(holdings: bytes) -> int | None:
-            if len(holdings) not in {size, 2 * size}:
-                return None
-            present = int.from_bytes(holdings[:size], "little")
+        def lacks(submission: int, report: bytes) -> bool:
+            if len(report) not in {size, 2 * size}:
+                return False  # a malformed report lacks nothing
+            present = int.from_bytes(report[:size], "little")
             if with_undecided:
-                present |= int.from_bytes(holdings[size:], "little")
-            return ~present
+                present |= int.from_bytes(report[size:], "little")
+            return not present & submission_bit(submission)
 
-        excluded = inputs.exclusion(lacking_in)
-
-        def is_included(reveal: Reveal) -> bool:
-            return not excluded(lambda lacking: bool(lacking & submission_bit(reveal.id)))
-
-        return frozenset(filter(is_included, self._reveals()))
+        # Excluding takes a quorum, so a minority cannot censor a contributor by claiming to lack its submission.
+        return frozenset(each for each in self._reveals() if not inputs.has_quorum(partial(lacks, each.id)))
 
     async def _scorable(self) -> frozenset[Reveal]:
         """Return the submissions that are held, except those that are known to break the scorer."""
-        campaign = await self._load()
-        held = campaign.payloads.held.keys() & self._reveals()
-        return frozenset(reveal for reveal in held if reveal.id not in campaign.scoring.unscorable)
+        payloads = await self._load()
+        held = payloads.held.keys() & self._reveals()
+        return frozenset(reveal for reveal in held if reveal.id not in payloads.scoring.unscorable)
 
-    async def _load(self) -> _Campaign:
+    async def _load(self) -> Payloads:
         async with self._loading:
             if self._loaded is None:
                 host, stall = self._host, self._stall_seconds
@@ -314,27 +290,13 @@ class CampaignJudge(Judge):
                     async for _ in read_chunks(host, Cid.parse(cid), limit, stall, []):
                         pass  # stored on disk only, since anyone can open campaigns
                 for cid in (terms.spec_cid, *limits):
-                    await self._keep_input(Cid.parse(cid))
-                scoring = await self._open_reference(policy)
-                payloads = Payloads(
-                    host,
-                    self.job_id,
-                    policy,
-                    stall,
-                    workers=scoring.workers,
-                    grant=scoring.campaign.grant,
-                )
-                self._loaded = _Campaign(policy, payloads, scoring)
+                    await keep_from(self._host, self.job_id, Cid.parse(cid), self.job.sponsor)
+                workers = self.services.workers
+                scoring = Scoring(workers, self.job_id, policy, host.ipfs, self._features_folder)
+                async with workers.paid() if self.job.started_at else workers.trial():
+                    await scoring.count_reference()
+                self._loaded = Payloads(host, scoring, stall)
             return self._loaded
-
-    async def _open_reference(self, policy: CampaignPolicy) -> Scoring:
-        workers = self.services.workers
-        files = sandboxed.CampaignFiles.of(policy, self._host.ipfs, self._features_folder)
-        call = partial(sandboxed.count_reference, policy)
-        limits = workers.limits(seconds=0, memory=0)
-        async with workers.paid() if self._job.started_at else workers.trial():
-            count = await workers.run(f"the reference of job {self.job_id}", call, limits, files.grant)
-        return Scoring(workers, self.job_id, files, count)
 
     async def _fetch_models(self, policy: CampaignPolicy) -> None:
         """Store and pin the models' files, which together may not exceed the sizes that the policy declares."""
@@ -343,17 +305,13 @@ class CampaignJudge(Judge):
             for cid in map(Cid.parse, model.files.values()):
                 async for chunk in read_chunks(self._host, cid, left, self._stall_seconds, []):
                     left -= len(chunk)
-                await self._keep_input(cid)
-
-    async def _keep_input(self, cid: Cid) -> None:
-        await keep_from(self._host, self.job_id, cid, self._job.sponsor)
+                await keep_from(self._host, self.job_id, cid, self.job.sponsor)
 
     async def _rehearse(self, scoring: Scoring, capacity: Capacity) -> None:
         seconds = capacity.rows * await scoring.rehearse()
-        if seconds > self._job.window:
-            raise UnsuitableJobError(
-                f"the models would need {seconds:,.0f} s here", remedy=f"raise --window, or {_SMALLER}"
-            )
+        if seconds > self.job.window:
+            remedy = f"raise --window, or {_SMALLER}"
+            raise UnsuitableJobError(f"the models would need {seconds:,.0f} s here", remedy=remedy)
 
     def _check_machine(self, capacity: Capacity) -> None:
         memory = self.services.workers.memory
@@ -367,7 +325,7 @@ class CampaignJudge(Judge):
 
     async def _fetch_until(self, reveals: Sequence[Reveal], deadline: int) -> bool:
         """Try to fetch submissions, and return whether every attempt ended before the chain time `deadline`."""
-        payloads = (await self._load()).payloads
+        payloads = await self._load()
 
         async def fetch() -> bool:
             await payloads.fetch(reveals)
@@ -381,18 +339,18 @@ class CampaignJudge(Judge):
         """Score the `included` submissions, once. Raises ContentNotFoundError or CouldNotCheckError."""
         key = (opened.block_hash, included)
         if key not in self._scores:
-            campaign = await self._load()
-            await campaign.payloads.fetch(list(included))
-            missing = included.difference(campaign.payloads.held)
+            payloads = await self._load()
+            await payloads.fetch(list(included))
+            missing = included.difference(payloads.held)
             if missing:
                 raise ContentNotFoundError(f"no peer provided {pluralize(len(missing), 'included submission')}")
             submissions = [
-                campaign.payloads.held[reveal] if reveal in included else reveal.rejected(UNAVAILABLE)
+                payloads.held[reveal] if reveal in included else reveal.rejected(UNAVAILABLE)
                 for reveal in self._reveals()
             ]
-            await self._fetch_models(campaign.policy)
+            await self._fetch_models(payloads.scoring.policy)
             seed = seed_of(await self._watch.seed_after(opened), self.job_id)
-            self._scores[key] = await campaign.scoring.score(submissions, seed)
+            self._scores[key] = await payloads.scoring.score(submissions, seed)
         return self._scores[key]
 
     async def _score_early(self, opened: RoundOpened) -> None:
@@ -406,8 +364,8 @@ class CampaignJudge(Judge):
             self.services.report(Notice(f"campaign {self.job_id}: {error}", job=self.job_id))
 
     async def _header(self, opened: RoundOpened) -> report.ReportHeader:
-        policy = (await self._load()).policy
-        job = self._job
+        policy = (await self._load()).scoring.policy
+        job = self.job
         return report.ReportHeader(
             chain_id=self._client.deployment.chain_id,
             job_id=self.job_id,
@@ -439,10 +397,10 @@ class CampaignJudge(Judge):
             # These earnings are not due to the appeal, even where it only replaced a submission by its copy.
             before = await self._earnings(inputs.opened, included, only=original)
             before &= await self._earnings(contested.inputs.opened, original)
-            fee = self._job.validator_fee
+            fee = self.job.validator_fee
         else:
             before = Counter()
-            fee = self._job.validator_fee // LOST_INPUT_DIVISOR
+            fee = self.job.validator_fee // LOST_INPUT_DIVISOR
         earned = dict(await self._earnings(inputs.opened, included))
         return report.Appeal(contested.challenger, reimburse(earned, before, contested.challenger, fee))
 

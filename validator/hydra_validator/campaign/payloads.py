@@ -23,16 +23,14 @@ from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, Malfor
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
-from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import Answers
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.system.sandbox.confinement import Grant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.campaign import sandboxed
-from hydra_validator.campaign.sandboxed import StoredSubmission
+from hydra_validator.campaign.sandboxed import Scoring, StoredSubmission
 from hydra_validator.committee.files import read_file
 from hydra_validator.committee.retention import keep_from
-from hydra_validator.committee.workers import BASE_BYTES, TimeSliceQueue, Workers
+from hydra_validator.committee.workers import BASE_BYTES, TimeSliceQueue
 from hydra_validator.scoring.pay import InvitedPlace
 
 UNAVAILABLE = "payload-unavailable"
@@ -114,26 +112,14 @@ class Payloads:
             cut short.
     """
 
-    def __init__(
-        self,
-        host: Host,
-        job_id: int,
-        policy: CampaignPolicy,
-        stall_seconds: float,
-        *,
-        workers: Workers,
-        grant: Grant,
-    ) -> None:
+    def __init__(self, host: Host, scoring: Scoring, stall_seconds: float) -> None:
+        self.scoring = scoring
         self.held: dict[Reveal, StoredSubmission] = {}
         self.attempted: set[Reveal] = set()
         self.withheld: set[Reveal] = set()
         self.unchecked = Counter[Reveal]()
-        self._workers = workers
-        self._grant = grant
         self._decoding = TimeSliceQueue(_TURN_SECONDS)
         self._host = host
-        self._job_id = job_id
-        self._policy = policy
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
         self._answered: dict[Reveal, frozenset[bytes]] = {}
@@ -177,7 +163,7 @@ class Payloads:
         if fault:
             return reveal.rejected(fault)
         cid = Cid.parse(reveal.cid)
-        limit = payload_limit(self._policy.view, reveal.item_count)
+        limit = payload_limit(self.scoring.policy.view, reveal.item_count)
         valid = StoredSubmission(reveal.id, reveal.contributor, reveal.cid, reveal.item_count, standing=reveal.standing)
         try:
             packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
@@ -206,7 +192,7 @@ class Payloads:
             submission = await self.load(reveal, blocks)
             if not submission.fault:
                 # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
-                await keep_from(self._host, self._job_id, blocks[0], reveal.payer)
+                await keep_from(self._host, self.scoring.job_id, blocks[0], reveal.payer)
         except ContentNotFoundError:
             self.withheld.add(reveal)
             return
@@ -220,15 +206,14 @@ class Payloads:
     async def _keep_invalid(self, blocks: Sequence[Cid]) -> None:
         # Raw links keep the same blocks without following their children, which may be missing or undecodable.
         ipfs = self._host.ipfs
-        proof = await asyncio.to_thread(
-            ipfs.put_node, [Cid(Multicodec.RAW, block.digest) for block in blocks], pin=False
-        )
-        await asyncio.to_thread(ipfs.put_node, tags.node(fault_tag(self._job_id), proof))
+        links = [Cid(Multicodec.RAW, block.digest) for block in blocks]
+        proof = await asyncio.to_thread(ipfs.put_node, links, pin=False)
+        await asyncio.to_thread(ipfs.put_node, tags.node(fault_tag(self.scoring.job_id), proof))
         self._announced.append(blocks[0])
         await self._host.exchange.provide(blocks[0])
 
     def _fault_on_chain(self, reveal: Reveal) -> str:
-        if reveal.item_count > self._policy.max_items:
+        if reveal.item_count > self.scoring.policy.max_items:
             return TOO_MANY
         try:
             # Nodes find a payload's submissions by the canonical spelling of its CID.
@@ -237,14 +222,13 @@ class Payloads:
             return MALFORMED
 
     async def _inspect(self, reveal: Reveal, packed: bytes) -> sandboxed.PayloadContents:
-        call = partial(sandboxed.inspect, self._policy, packed, reveal.item_count)
+        call = partial(sandboxed.inspect, self.scoring.policy, packed, reveal.item_count)
+        limits = CallLimits(DECODING_SECONDS, BASE_BYTES)
         self.unchecked.setdefault(reveal, 0)  # the wait for a turn is this machine's own delay
         async with self._decoding.take():  # or each submission would start a process of its own
             failures = self.unchecked.pop(reveal, 0)
             try:
-                return await self._workers.run(
-                    f"submission {reveal.id}", call, CallLimits(DECODING_SECONDS, BASE_BYTES), self._grant
-                )
+                return await self.scoring.workers.run(f"submission {reveal.id}", call, limits, self.scoring.grant)
             except (CouldNotCheckError, asyncio.CancelledError):
                 self.unchecked[reveal] = failures + 1
                 raise

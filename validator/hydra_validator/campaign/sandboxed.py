@@ -8,10 +8,9 @@ import hashlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from functools import cache, cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.datasets import items, merkle
@@ -35,7 +34,6 @@ from hydra_validator.scoring import rule
 from hydra_validator.scoring.score import (
     NO_MODELS,
     CampaignScore,
-    CampaignScorer,
     RevealedSubmission,
     SubmissionScore,
     check_reference,
@@ -51,72 +49,24 @@ TIME_MARGIN = 10  # a busy machine may take this many times the estimate
 _MEASURING_FACTOR = 10  # measuring a recording takes up to this many times as long as scoring it
 
 
-class CampaignFiles(NamedTuple):
-    """A campaign's policy, the blocks that its sandboxes may read, and the folder in which they cache features."""
-
-    policy: CampaignPolicy
-    blocks: BlockService
-    folder: Path
-
-    @classmethod
-    def of(cls, policy: CampaignPolicy, ipfs: IpfsClient, folder: Path) -> Self:
-        """Return the files that a policy names: its reference, its prompts and its models."""
-        blocks = BlockService(ipfs)
-        blocks.allow(policy.reference)
-        if policy.prompts:
-            blocks.allow(policy.prompts.cid)
-        for model in policy.models.values():
-            blocks.allow(*model.files.values())
-        return cls(policy, blocks, folder)
-
-    @property
-    def grant(self) -> Grant:
-        """What the campaign's sandboxes may reach."""
-        return Grant(serve=self.blocks.serve, kernels=_kernels_for(self.policy))
-
-    @property
-    def caching_grant(self) -> Grant:
-        """What the sandboxes that use the `cache` may reach."""
-        return self.grant._replace(folder=self.folder)
-
-    @property
-    def cache(self) -> str:
-        """The folder of the campaign's `FeatureStore`. A new scoring rule or policy gets a new one."""
-        return str(self.folder.absolute() / f"{rule.NAME}-{self.policy.digest()[:12].hex()}")
-
-
-def _kernels_for(policy: CampaignPolicy) -> Callable[[], list[Any]]:
-    """Choose the kernels that a campaign needs. After an installation, the others would delay it by half a minute."""
-    if policy.view.is_picture:
-        return _photo_kernels
-    if policy.view.modality == "audio":
-        return _speech_kernels
-    return _model_kernels if policy.models else _basic_kernels
-
-
 @cache
-def _basic_kernels() -> list[Any]:
-    from hydra_validator.scoring import linalg  # an idle validator does not load Numba
+def _compile_kernels(modality: str, is_picture: bool, has_models: bool) -> list[Any]:
+    """Compile the kernels that a campaign needs. After an installation, the others would delay it by half a minute."""
+    # An idle validator does not load Numba, and these modules need the validator extra.
+    from hydra_validator.scoring import linalg
 
-    return linalg.compile_kernels()
+    kernels = linalg.compile_kernels()
+    if has_models or is_picture or modality == "audio":
+        kernels += compile_kernels()
+    if is_picture:
+        from hydra_validator.scoring import alignment
 
+        kernels += alignment.compile_kernels()
+    elif modality == "audio":
+        from hydra_validator.scoring.sound import fingerprints
 
-def _model_kernels() -> list[Any]:
-    return [*_basic_kernels(), *compile_kernels()]
-
-
-@cache
-def _photo_kernels() -> list[Any]:
-    from hydra_validator.scoring import alignment  # needs the validator extra
-
-    return [*_model_kernels(), *alignment.compile_kernels()]
-
-
-@cache
-def _speech_kernels() -> list[Any]:
-    from hydra_validator.scoring.sound import fingerprints  # needs the validator extra
-
-    return [*_model_kernels(), *fingerprints.compile_kernels()]
+        kernels += fingerprints.compile_kernels()
+    return kernels
 
 
 class StoredSubmission(NamedTuple):
@@ -138,7 +88,6 @@ class PayloadContents(NamedTuple):
     prompts: list[bytes]  # see `prompt_digests`
 
 
-@dataclass(frozen=True, slots=True)
 class Scoring:
     """The computations of one campaign, whose files must already be stored.
 
@@ -146,18 +95,37 @@ class Scoring:
         unscorable: The IDs of the submissions that crash or exhaust a sandbox even when they are scored alone.
     """
 
-    workers: Workers
-    job_id: int
-    campaign: CampaignFiles
-    reference_items: int
-    unscorable: set[int] = field(default_factory=set)
-    _scorable: set[frozenset[int]] = field(default_factory=set)  # so that a retry does not score them again
+    def __init__(self, workers: Workers, job_id: int, policy: CampaignPolicy, ipfs: IpfsClient, folder: Path) -> None:
+        self.workers = workers
+        self.job_id = job_id
+        self.policy = policy
+        self.reference_items = 0
+        self.unscorable: set[int] = set()
+        self._scorable: set[frozenset[int]] = set()  # so that a retry does not score them again
+        self._blocks = BlockService(ipfs)
+        self._blocks.allow(policy.reference)
+        if policy.prompts:
+            self._blocks.allow(policy.prompts.cid)
+        for model in policy.models.values():
+            self._blocks.allow(*model.files.values())
+        kernels = partial(_compile_kernels, policy.view.modality, policy.view.is_picture, bool(policy.models))
+        self.grant = Grant(serve=self._blocks.serve, kernels=kernels)
+        self.caching_grant = self.grant._replace(folder=folder)
+        # A new scoring rule or policy gets a new `FeatureStore`.
+        self._cache = str(folder.absolute() / f"{rule.NAME}-{policy.digest()[:12].hex()}")
+
+    async def count_reference(self) -> None:
+        """Decode the reference set in a sandbox, and set `reference_items`. Raises MalformedSubmissionError."""
+        subject = f"the reference of job {self.job_id}"
+        limits = self.workers.limits(seconds=0, memory=0)
+        self.reference_items = await self.workers.run(
+            subject, partial(count_reference, self.policy), limits, self.grant
+        )
 
     def capacity(self, submissions: int, items_each: int) -> Capacity:
         """Return the resources that this many submissions need."""
-        policy = self.campaign.policy
-        sizes: dict[str, int] = {role: model.size for role, model in policy.models.items()}
-        return Capacity(policy.view, self.reference_items, submissions, items_each, sizes)
+        sizes: dict[str, int] = {role: model.size for role, model in self.policy.models.items()}
+        return Capacity(self.policy.view, self.reference_items, submissions, items_each, sizes)
 
     async def rehearse(self) -> float:
         """Run the function `rehearse` as a trial. Raises its errors, or CouldNotCheckError."""
@@ -165,31 +133,28 @@ class Scoring:
         limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds, needs.memory_bytes)
         async with self.workers.trial(needs.memory_bytes):
             subject = f"the models and the reference of job {self.job_id}"
-            return await self.workers.run(subject, partial(rehearse, self.campaign.policy), limits, self.campaign.grant)
+            return await self.workers.run(subject, partial(rehearse, self.policy), limits, self.grant)
 
     async def prompt_digests(self) -> list[bytes]:
         """Run the function `prompt_digests`, if the campaign has prompts. Raises CouldNotCheckError."""
-        policy = self.campaign.policy
-        if policy.prompts is None:
+        if self.policy.prompts is None:
             return []
         limits = self.workers.limits(seconds=0, memory=self.capacity(0, 0).memory_bytes)
         subject = f"the prompts of job {self.job_id}"
-        return await self.workers.run(subject, partial(prompt_digests, policy), limits, self.campaign.grant)
+        return await self.workers.run(subject, partial(prompt_digests, self.policy), limits, self.grant)
 
     @asynccontextmanager
     async def checking(self) -> AsyncIterator[Callable[[StoredSubmission, bool], Awaitable[CheckedSubmission]]]:
         """Reserve spare memory for a new sandbox, and yield a function that runs `check` in that sandbox."""
-        campaign = self.campaign
-        policy, cache = campaign.policy.canonical_bytes(), campaign.cache
-        sandbox = Sandbox(campaign.caching_grant)
+        policy = self.policy.canonical_bytes()
+        sandbox = Sandbox(self.caching_grant)
 
         async def check_next(submission: StoredSubmission, with_measures: bool) -> CheckedSubmission:
-            campaign.blocks.allow(submission.cid)
+            self._blocks.allow(submission.cid)
             seconds = _MEASURING_FACTOR * self.capacity(1, submission.item_count).compute_seconds
-            call = partial(check, policy, cache, submission, with_measures=with_measures)
-            return await self.workers.run(
-                f"submission {submission.id} on arrival", call, self.workers.limits(TIME_MARGIN * seconds), sandbox
-            )
+            call = partial(check, policy, self._cache, submission, with_measures=with_measures)
+            limits = self.workers.limits(TIME_MARGIN * seconds)
+            return await self.workers.run(f"submission {submission.id} on arrival", call, limits, sandbox)
 
         async with self.workers.spare(LIBRARY_BYTES + self.capacity(0, 0).memory_bytes):
             try:
@@ -242,11 +207,10 @@ class Scoring:
         count = max(1, len(ids))
         needs = self.capacity(count, math.ceil(sum(each.item_count for each in submissions) / count))
         limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds)
-        campaign = self.campaign
-        campaign.blocks.allow(*(each.cid for each in submissions if not each.fault))
-        call = partial(score, campaign.policy, submissions, seed, campaign.cache)
+        self._blocks.allow(*(each.cid for each in submissions if not each.fault))
+        call = partial(score, self.policy, submissions, seed, self._cache)
         async with self.workers.paid(needs.memory_bytes):
-            return await self.workers.run(subject, call, limits, campaign.caching_grant)
+            return await self.workers.run(subject, call, limits, self.caching_grant)
 
 
 def inspect(policy: CampaignPolicy, packed: bytes, max_items: int) -> PayloadContents:
@@ -296,13 +260,11 @@ def rehearse(policy: CampaignPolicy) -> float:
 
 def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, cache: str) -> CampaignScore:
     """Score submissions, which are in the order of their commits, with the `FeatureStore` in the folder `cache`."""
-    view = policy.view
     with PipedClient() as ipfs:
         reference = load_reference(ipfs, policy)
-        submissions = (_load(ipfs, view, each) for each in stored)
-        return score_campaign(
-            reference, submissions, view, seed=seed, **_scorer_options(ipfs, policy, reference, cache)
-        )
+        options = _scorer_options(ipfs, policy, reference, cache)
+        submissions = (_load(ipfs, policy.view, each) for each in stored)
+        return score_campaign(reference, submissions, policy.view, seed=seed, **options)
 
 
 def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures: bool) -> CheckedSubmission:
@@ -316,8 +278,8 @@ def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures:
     """
     from threadpoolctl import threadpool_limits  # needs the validator extra
 
-    checker = _checker_for(policy, cache)
-    submission = _load(checker.ipfs, checker.view, stored)
+    checker = _arrival_checker(policy, cache)
+    submission = _load(checker.ipfs, checker.scorer.view, stored)
     # The products of one submission are small. On a busy host, further threads would mostly spin while they wait.
     with threadpool_limits(1):
         scored = checker.scorer.add(submission)
@@ -329,22 +291,24 @@ def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures:
     return CheckedSubmission(id=stored.id, fault=scored.fault, items=tuple(found))
 
 
-@dataclass(frozen=True)
-class _SandboxedChecker:
+class _ArrivalChecker:
     """What `check` keeps between its calls."""
 
-    ipfs: IpfsClient
-    policy: CampaignPolicy
-    view: RowView
-    scorer: CampaignScorer
+    def __init__(self, policy: bytes, cache: str) -> None:
+        self.ipfs = PipedClient()
+        self.policy = CampaignPolicy.from_bytes(policy)
+        reference = load_reference(self.ipfs, self.policy)
+        options = _scorer_options(self.ipfs, self.policy, reference, cache)
+        self.scorer = fit_scorer(reference, self.policy.view, seed=0, **options)
 
     def measure(self, found: Sequence[items.Item], scored: SubmissionScore) -> dict[int, ClipMeasures]:
         """Return the measures of a submission's well-formed recordings, by their places."""
-        if self.view.modality != "audio":
+        view = self.scorer.view
+        if view.modality != "audio":
             return {}
         places = [place for place, reason in enumerate(scored.reasons) if reason != rule.MALFORMED]
-        clips = [self.view.cells(found[place])[self.view.content_columns[0].name] for place in places]
-        sentences = [self.view.text(found[place]) for place in places]
+        clips = [view.cells(found[place])[view.content_columns[0].name] for place in places]
+        sentences = [view.text(found[place]) for place in places]
         return dict(zip(places, self._meter.measure(clips, sentences), strict=True))
 
     @cached_property
@@ -354,19 +318,11 @@ class _SandboxedChecker:
         return ClipMeter.load(_read_models(self.ipfs, self.policy).get("encoder", {}), self.policy.languages)
 
 
-@cache
-def _checker_for(policy_bytes: bytes, cache_folder: str) -> _SandboxedChecker:
-    policy = CampaignPolicy.from_bytes(policy_bytes)
-    view = policy.view
-    ipfs = PipedClient()
-    reference = load_reference(ipfs, policy)
-    options = _scorer_options(ipfs, policy, reference, cache_folder)
-    scorer = fit_scorer(reference, view, seed=0, **options)
-    return _SandboxedChecker(ipfs, policy, view, scorer)
+_arrival_checker = cache(_ArrivalChecker)
 
 
 def _scorer_options(
-    ipfs: IpfsClient, policy: CampaignPolicy, reference: Sequence[items.Item], cache_folder: str
+    ipfs: IpfsClient, policy: CampaignPolicy, reference: Sequence[items.Item], cache: str
 ) -> dict[str, Any]:
     """Return the arguments of `fit_scorer` that a policy determines."""
     return {
@@ -375,7 +331,7 @@ def _scorer_options(
         "wants": policy.wants,
         "languages": policy.languages,
         "prompts": load_prompts(ipfs, policy),
-        "cache": Path(cache_folder),
+        "cache": Path(cache),
     }
 
 

@@ -14,18 +14,17 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
-from msgspec import structs
+import msgspec
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import E
-from hydra_node.chain.bindings.structs import Ballot, Job
+from hydra_node.chain.bindings.structs import Ballot, Vote
 from hydra_node.chain.contracts import actions, beacon, lifecycle
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Review, Role
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice, TokensMoved
 from hydra_node.events import Topic as CommonTopic
 from hydra_node.p2p.tasks import in_background, race
@@ -34,8 +33,8 @@ from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
 from hydra_validator.committee import funds, resources, retention
 from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, UnsuitableJobError, VoteInputs
-from hydra_validator.committee.policy import Policy, StakeCover, spent_on_appeals, stake_cover
-from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
+from hydra_validator.committee.policy import Policy, spent_on_appeals
+from hydra_validator.committee.votes import ABSTENTION, commitment_of, inputs_of, proposal_of, salt_of, schedule
 from hydra_validator.events import ValidatorTopic
 
 RETRY_SECONDS = 0.25
@@ -85,7 +84,7 @@ class JobAgent:
     async def run(self) -> None:
         """Serve the job until it has ended and its evidence is pruned. Errors are reported and retried."""
         bind_context(job=self._job_id)
-        is_current = not self._has_ended()
+        is_current = not self._judge.has_ended()
         async with in_background(self._retry(self._judge.run)) as (housekeeping,):
             if is_current:
                 async with in_background(
@@ -99,7 +98,7 @@ class JobAgent:
                     self._repeat(self._advance),
                     self._set_pace(),
                 ):
-                    await self._watch.until(self._has_ended)
+                    await self._watch.until(self._judge.has_ended)
                 self._notify_outcomes()
             # Only now that the end is final can no reorg bring back a vote in which a ballot must be revealed.
             await self._retry(lambda: self._watch.call(self._delete_ballots))
@@ -122,7 +121,7 @@ class JobAgent:
 
     def _is_urgent(self) -> bool:
         """Return whether this validator has or may soon get a seat or a vote, or has yet to check a result."""
-        job = self._job
+        job = self._judge.job
         if job.ended_at:
             return False
         if not job.started_at or self._watch.is_member(self._job_id):
@@ -143,7 +142,7 @@ class JobAgent:
         return is_new
 
     async def _follow(self) -> None:
-        if self._job.started_at and self._watch.is_member(self._job_id):
+        if self._judge.job.started_at and self._watch.is_member(self._job_id):
             await self._judge.follow()
 
     async def _take_part(self) -> None:
@@ -187,7 +186,7 @@ class JobAgent:
 
         if not tickets or has_answered or self._watch.now >= deadline():
             return
-        fee = self._job.validator_fee * tickets // committee.total
+        fee = self._judge.job.validator_fee * tickets // committee.total
         self._notify_once(Notice("drawn for the committee; fetching and trying the inputs"))
         try:
             allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
@@ -199,37 +198,27 @@ class JobAgent:
             self._notify(Notice(f"declined: {error}", ValidatorTopic.DECLINED))
             return
         if await self._send(self._client.committees, "accept", self._job_id, committee.draw):
-            show = self._client.currency.format
-            self._notify(
-                Notice(f"accepted for a fee of {show(fee)}; allocated {show(allocation)}", ValidatorTopic.ACCEPTED)
-            )
+            tokens = self._client.currency.format
+            text = f"accepted for a fee of {tokens(fee)}; allocated {tokens(allocation)}"
+            self._notify(Notice(text, ValidatorTopic.ACCEPTED))
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
         if self._services.is_retiring():
             raise UnsuitableJobError("this validator is leaving the network")
-        required = await self._call_job_view(self._client.committees.required_stake, self._me)
-        self._policy.check_fee(fee, required, self._job.duration)
+        required = await self._watch.call(self._client.committees.required_stake, self._job_id, self._me)
+        self._policy.check_fee(fee, required, self._judge.job.duration)
         await self._require_stake(required, bond=0)
         seconds = await self._assess()
         # Both checks are repeated with what only the assessment knows: the bond, the computation and the storage.
         await self._require_stake(required, bond=self._judge.spare_stake)
-        self._policy.check_fee(fee, required, self._job.duration, seconds, self._judge.retained_bytes)
+        self._policy.check_fee(fee, required, self._judge.job.duration, seconds, self._judge.retained_bytes)
         await asyncio.to_thread(retention.reserve, self._services, self._job_id, self._judge.pending_bytes)
         return required
 
     async def _require_stake(self, allocation: int, bond: int) -> None:
         account = await self._watch.call(self._client.stakes.account_of, Role.VALIDATOR, self._me)
-        self._policy.check_bond(bond, account.active)
-        show = self._client.currency.format
-        needs = f"the job needs {show(allocation, 'up')} of this validator's stake of {show(account.active)}"
-        if bond:
-            needs += f", and {show(bond, 'up')} more for the bond of an accusation"
-        match stake_cover(allocation + bond, account.active, account.allocated):
-            case StakeCover.TOO_SMALL:
-                raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
-            case StakeCover.HELD_BY_OTHER_JOBS:  # retried, since they may end in time
-                raise HydraError(f"{needs}; other jobs hold {show(account.allocated)}")
+        self._policy.check_stake(allocation, bond, active=account.active, allocated=account.allocated)
 
     async def _assess(self) -> float:
         if self._compute_seconds is None:
@@ -245,11 +234,9 @@ class JobAgent:
     # Voting
 
     async def _open_round(self) -> None:
-        job = self._job
+        job = self._judge.job
         is_running = job.has_work and self._watch.now < job.work_end and self._watch.is_member(self._job_id)
-        if not is_running or not await self._judge.wants_round():
-            return
-        if await self._is_round_due():
+        if is_running and await self._judge.wants_round() and await self._is_round_due():
             await self._stagger()
             # The call names its round, so one that is mined late reverts instead of opening the round after it.
             number = len(self._find(events.RoundOpened)) + 1
@@ -259,7 +246,7 @@ class JobAgent:
         """Ask the chain for the time of the next round only after an event that can change it."""
         basis = [self._history.latest(kind, job_id=self._job_id) for kind in (events.JobUpdated, events.RoundOpened)]
         if self._round_due is None or self._round_due[0] != basis:
-            self._round_due = (basis, await self._call_job_view(self._client.settlements.next_round_at))
+            self._round_due = (basis, await self._watch.call(self._client.settlements.next_round_at, self._job_id))
         return self._watch.now >= self._round_due[1]
 
     async def _vote(self, opened: events.VoteOpened) -> None:
@@ -275,12 +262,12 @@ class JobAgent:
                 await self._report_holdings(opened)
         elif now < vote.commit_end:
             # A reorg of the reports would change the inputs, and make an honest ballot false.
-            if not own(events.BallotCommitted) and await self._is_final(vote.report_end):
+            if not own(events.BallotCommitted) and await self._watch.call(self._watch.is_final, vote.report_end):
                 await self._commit(opened)
         elif now < vote.reveal_end:
             sealed = own(events.BallotCommitted) and not own(events.BallotRevealed)
             # If a reorg reopened the commit phase, others could commit to a ballot that they have seen revealed.
-            if sealed and await self._is_final(vote.commit_end):
+            if sealed and await self._watch.call(self._watch.is_final, vote.commit_end):
                 await self._reveal(opened)
 
     async def _may_vote(self, opened: events.VoteOpened) -> bool:
@@ -290,9 +277,6 @@ class JobAgent:
         if vote_id not in self._weights:
             self._weights[vote_id] = await self._watch.call(self._client.voting.weight_of, vote_id, self._me)
         return self._weights[vote_id] > 0
-
-    async def _is_final(self, time: int) -> bool:
-        return await self._watch.call(self._watch.is_final, time)
 
     async def _report_holdings(self, opened: events.VoteOpened) -> None:
         vote = opened.vote
@@ -305,10 +289,7 @@ class JobAgent:
         await self._finish_following(opened)
         gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
         if await self._send(self._client.voting, "report", opened.vote_id, holdings, gas=gas):
-            self._notify(
-                Notice("reported its inputs" if holdings else "could not check the inputs"),
-                opened,
-            )
+            self._notify(Notice("reported its inputs" if holdings else "could not check the inputs"), opened)
 
     async def _finish_following(self, opened: events.VoteOpened) -> None:
         """Keep a closing round open for this member's last findings, but not at the cost of its report."""
@@ -334,75 +315,68 @@ class JobAgent:
             return int(end - 2 * MARGIN * (end - opened.vote.opened_at))
 
         planned = target()
-
-        async def cut_short() -> bytes:
-            await self._watch.until(lambda: target() < planned and self._watch.now >= target())
-            return b""
-
-        holdings = await race(self._judge.holdings(round_opened, planned), cut_short())
-        return holdings or await self._judge.holdings(round_opened, target())
+        is_cut_short = self._watch.until(lambda: target() < planned and self._watch.now >= target())
+        holdings: bytes | bool = await race(self._judge.holdings(round_opened, planned), is_cut_short)
+        return holdings if isinstance(holdings, bytes) else await self._judge.holdings(round_opened, target())
 
     async def _commit(self, opened: events.VoteOpened) -> None:
-        vote_id = opened.vote_id
-        current = partial(schedule, self._history, opened)
-        sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
-        if sealed is None:
-            try:
-                work = partial(self._compute_ballot, opened)
-                ballot = await self._in_time(work, current().report_end, lambda: current().commit_end)
-            except UnsuitableJobError as error:
-                ballot = ABSTENTION
-                self._notify(Notice(f"abstaining, which forfeits the fee: {error}"), opened)
-            sealed = SealedBallot.seal(self._client, opened, ballot)
+        ballot = await self._stored_ballot(opened)
+        if ballot is None:
+            ballot = await self._compute_ballot(opened, lambda vote: (vote.report_end, vote.commit_end))
             # The ballot is on disk before its commitment is sent, and a retry reuses it. A validator may commit only
             # once, so after a crash it would have to compute the same ballot in the reveal phase.
-            await self._watch.call(sealed.save, self._secrets, self._key(opened))
-        if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
+            await self._watch.call(self._secrets.put, self._key(opened), {"json": msgspec.json.encode(ballot).decode()})
+        if await self._send(self._client.voting, "commit", opened.vote_id, commitment_of(self._client, opened, ballot)):
             self._notify(Notice("committed", ValidatorTopic.COMMITTED), opened)
 
-    async def _compute_ballot(self, opened: events.VoteOpened) -> Ballot:
-        proposed = self._find(events.ResultProposed, round=opened.round)
-        contested = proposal_of(self._history, proposed[0]) if proposed else None
-        return await self._assess_then(self._ballot, inputs_of(self._history, opened.vote_id), contested)
+    async def _stored_ballot(self, opened: events.VoteOpened) -> Ballot | None:
+        record = await self._watch.call(self._secrets.get, self._key(opened))
+        return None if record is None else msgspec.json.decode(str(record["json"]), type=Ballot)
+
+    async def _compute_ballot(self, opened: events.VoteOpened, phase: Callable[[Vote], tuple[int, int]]) -> Ballot:
+        """Return the honest ballot, or an abstention if it cannot be computed between the two times of `phase`."""
+        current = partial(schedule, self._history, opened)
+
+        async def compute() -> Ballot:
+            proposed = self._find(events.ResultProposed, round=opened.round)
+            contested = proposal_of(self._history, proposed[0]) if proposed else None
+            return await self._assess_then(self._ballot, inputs_of(self._history, opened.vote_id), contested)
+
+        try:
+            return await self._in_time(compute, phase(current())[0], lambda: phase(current())[1])
+        except UnsuitableJobError as error:
+            self._notify(Notice(f"abstaining, which forfeits the fee: {error}"), opened)
+            return ABSTENTION
 
     async def _ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         """Return the honest ballot."""
         return await self._judge.ballot(inputs, contested)
 
-    async def _committed_ballot(self, opened: events.VoteOpened) -> SealedBallot | None:
+    async def _committed_ballot(self, opened: events.VoteOpened) -> Ballot | None:
         """Return the ballot that opens this wallet's commitment, which another machine may have sent."""
         (committed,) = self._history.find(events.BallotCommitted, vote_id=opened.vote_id, validator=self._me)
 
-        def first_match(*ballots: Ballot) -> SealedBallot | None:
-            for ballot in ballots:
-                sealed = SealedBallot.seal(self._client, opened, ballot)
-                if sealed.commitment(self._client, opened.vote_id) == committed.commitment:
-                    return sealed
-            return None
+        def first_match(*ballots: Ballot) -> Ballot | None:
+            matches = (each for each in ballots if commitment_of(self._client, opened, each) == committed.commitment)
+            return next(matches, None)
 
-        stored = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
-        if found := first_match(ABSTENTION, stored.ballot if stored else ABSTENTION):
+        if found := first_match(ABSTENTION, await self._stored_ballot(opened) or ABSTENTION):
             return found
         if committed not in self._recomputed:
-            current = partial(schedule, self._history, opened)
-            work = partial(self._compute_ballot, opened)
-            try:
-                ballot = await self._in_time(work, current().commit_end, lambda: current().reveal_end)
-            except UnsuitableJobError:
-                ballot = ABSTENTION
+            ballot = await self._compute_ballot(opened, lambda vote: (vote.commit_end, vote.reveal_end))
             self._recomputed[committed] = ballot
         honest = self._recomputed[committed]
         return first_match(honest, replace(honest, witness=0))  # the first machine may have had no time for a witness
 
     async def _reveal(self, opened: events.VoteOpened) -> None:
-        sealed = await self._committed_ballot(opened)
-        if sealed is None:
+        ballot = await self._committed_ballot(opened)
+        if ballot is None:
             text = "cannot reveal: the ballot is not in this data directory, and could not be computed again"
             self._notify_once(Notice(text), opened)
             return
-        result = sealed.ballot.result
-        gas = _GAS + _GAS_PER_PENALTY * len(result.penalties)
-        if await self._send(self._client.voting, "reveal", opened.vote_id, sealed.ballot, sealed.salt, gas=gas):
+        gas = _GAS + _GAS_PER_PENALTY * len(ballot.result.penalties)
+        salt = salt_of(self._client, opened)
+        if await self._send(self._client.voting, "reveal", opened.vote_id, ballot, salt, gas=gas):
             self._notify(Notice("revealed", ValidatorTopic.REVEALED), opened)
 
     # Appealing
@@ -424,7 +398,7 @@ class JobAgent:
 
         if vote_id not in self._checks:
             target = int(end - 2 * MARGIN * (end - proposed.timestamp))
-            was_able = target - self._watch.now >= CHECK_SHARE * self._job.window
+            was_able = target - self._watch.now >= CHECK_SHARE * self._judge.job.window
             work = partial(self._assess_then, self._judge.check, proposal_of(self._history, proposed), target)
             try:
                 check = await self._in_time(work, proposed.timestamp, deadline)
@@ -448,7 +422,7 @@ class JobAgent:
     async def _appeal(self, proposed: events.ResultProposed) -> None:
         await self._watch.call(self._history.refresh)
         # The caller holds `appealing`, and the history is fresh, so two jobs cannot both spend the rest of the budget.
-        fee = await self._call_job_view(self._client.settlements.appeal_fee)
+        fee = await self._watch.call(self._client.settlements.appeal_fee, self._job_id)
         stake = await self._watch.call(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
         spent = spent_on_appeals(self._history, self._me, self._watch.now)
         if not self._policy.affords_appeal(self._checks[proposed.vote_id], fee, stake, spent):
@@ -465,7 +439,7 @@ class JobAgent:
 
     async def _relay_seed(self) -> None:
         requests = self._find(events.DrawRequested)
-        if self._job.ended_at or len(requests) == len(self._find(events.CommitteeDrawn)):
+        if self._judge.job.ended_at or len(requests) == len(self._find(events.CommitteeDrawn)):
             return
         if self._is_first_time("seed") and await self._watch.call(beacon.awaits_relay, self._client, requests[-1]):
             await self._watch.until_time(await self._watch.call(beacon.seed_time, self._client, requests[-1]))
@@ -475,7 +449,7 @@ class JobAgent:
     async def _advance(self) -> None:
         if not lifecycle.may_be_due(self._history, self._job_id, self._watch.now) or not self._is_first_time("due"):
             return
-        if await self._call_job_view(self._client.settlements.is_due):
+        if await self._watch.call(self._client.settlements.is_due, self._job_id):
             await self._stagger()
             await self._watch.call(lifecycle.advance, self._client, self._job_id)
 
@@ -484,7 +458,7 @@ class JobAgent:
         # The job's ID rotates the order, so that the same validator does not pay for every job.
         validators = sorted({self._me, *validator_weights(self._history)})
         rank = (validators.index(self._me) + self._job_id) % len(validators)
-        await asyncio.sleep(min(rank * self._watch.turn_seconds, self._job.window * MARGIN))
+        await asyncio.sleep(min(rank * self._watch.turn_seconds, self._judge.job.window * MARGIN))
 
     # Deadlines and retries
 
@@ -494,20 +468,18 @@ class JobAgent:
         `end` is asked again whenever the chain advances, since a phase can end early or become `_CANCELED`.
         """
         reason = "the window was too short"
-        is_own_failure = False
+        error_type = UnsuitableJobError
 
         def on_error(error: Exception) -> None:
-            nonlocal reason, is_own_failure
+            nonlocal reason, error_type
             if isinstance(error, UnsuitableJobError):
                 raise error
             reason = f"the window was too short, after {type(error).__name__}"  # may be published, so no paths or URLs
-            is_own_failure = resources.is_own_failure(error)
+            error_type = _OwnFailureError if resources.is_own_failure(error) else UnsuitableJobError
 
         async def give_up() -> NoReturn:
             await self._watch.until(lambda: self._watch.now >= end() - max(1, MARGIN * (end() - start)))
-            if is_own_failure:
-                raise _OwnFailureError(reason)
-            raise UnsuitableJobError(reason)
+            raise error_type(reason)
 
         return await race(self._retry(work, on_error), give_up())
 
@@ -537,14 +509,6 @@ class JobAgent:
 
     # The chain and the operator
 
-    @property
-    def _job(self) -> Job:
-        return lifecycle.job_state(self._history, self._job_id)
-
-    def _has_ended(self) -> bool:
-        # A reorg can undo an end that is not final, and nothing would restart this agent's duties.
-        return bool(self._find(events.JobEnded, final=True))
-
     def _stage(self) -> events.VoteOpened | events.ResultProposed | None:
         return round_stage(self._history, self._job_id)
 
@@ -559,9 +523,6 @@ class JobAgent:
             is_sent = False
         await self._watch.call(self._history.refresh)  # in either case, or the next pass would try the same
         return is_sent
-
-    async def _call_job_view(self, view: Callable[..., T], *args: Any) -> T:
-        return await self._watch.call(view, self._job_id, *args)
 
     def _find(self, kind: type[E], /, **values: Any) -> list[E]:
         return self._history.find(kind, job_id=self._job_id, **values)
@@ -593,5 +554,5 @@ class JobAgent:
     def _notify(self, event: Event, about: _InRound | None = None) -> None:
         """Tell the operator what has happened. Nothing is sent to the chain."""
         if about is not None:
-            event = structs.replace(event, message=f"round {about.round}: {event.message}", round=about.round)
+            event = msgspec.structs.replace(event, message=f"round {about.round}: {event.message}", round=about.round)
         self._services.report_job(self._job_id, event)

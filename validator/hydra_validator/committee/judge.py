@@ -2,16 +2,20 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Self, TypeVar
+from functools import partial
+from pathlib import Path
+from typing import Self
 
 from msgspec import structs
 
-from hydra_node.chain.bindings.events import RoundOpened
-from hydra_node.chain.bindings.structs import Ballot, Result
+from hydra_node.chain.bindings.events import JobEnded, RoundOpened
+from hydra_node.chain.bindings.structs import Ballot, Job, Result
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.deployment import chain_name
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener
 from hydra_node.p2p.host import Host
@@ -24,7 +28,6 @@ LOST_INPUT_DIVISOR = 2
 """Reduces a challenger's reimbursement if the jury lacks an input, since the challenger itself may have caused that."""
 DELIVERY_SHARE = 1 / 2
 """The part of a window for which a voter must have tried, before it calls a download that is still running withheld."""
-H = TypeVar("H")
 
 
 class UnsuitableJobError(HydraError):
@@ -62,13 +65,9 @@ class VoteInputs:
     reports: tuple[tuple[int, bytes], ...]
     by_jury: bool = False
 
-    def exclusion(self, decode: Callable[[bytes], H | None]) -> Callable[[Callable[[H], bool]], bool]:
-        """Return `excluded(lacks)`: whether a quorum lacks an input. `decode` returns None for a malformed report."""
-        # Excluding takes a quorum, so a minority cannot censor a participant by claiming to lack its input. A malformed
-        # report lacks nothing.
-        decoded = [(weight, decode(data)) for weight, data in self.reports]
-        valid = [(weight, held) for weight, held in decoded if held is not None]
-        return lambda lacks: sum(weight for weight, held in valid if lacks(held)) >= self.quorum
+    def has_quorum(self, says: Callable[[bytes], bool]) -> bool:
+        """Return whether the voters whose reports satisfy the predicate `says` together have a quorum's weight."""
+        return sum(weight for weight, report in self.reports if says(report)) >= self.quorum
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +109,12 @@ class Services:
         self.report(structs.replace(event, message=event.message and f"job {job_id}: {event.message}", job=job_id))
 
 
+def deployment_folder(services: Services, name: str) -> Path:
+    """Return the folder `name` of the validator's data directory, with a subfolder for the current deployment."""
+    client = services.watch.client
+    return services.host.directory / name / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
+
+
 class Judge(ABC):
     """Computes the results of one job.
 
@@ -126,7 +131,21 @@ class Judge(ABC):
     def __init__(self, services: Services, job_id: int) -> None:
         self.services = services
         self.job_id = job_id
+        self._watch = services.watch
+        self._client = services.watch.client
+        self._history = self._client.history
+        self._find = partial(services.watch.find, job_id=job_id)
         self.retained_bytes = self.pending_bytes = self.spare_stake = 0
+
+    @property
+    def job(self) -> Job:
+        """The job's current state on chain."""
+        return job_state(self._history, self.job_id)
+
+    def has_ended(self) -> bool:
+        """Return whether the job has ended in a block that no reorg can remove."""
+        # A reorg can undo an end that is not final, and nothing would restart the work on the job.
+        return bool(self._find(JobEnded, final=True))
 
     @abstractmethod
     async def run(self) -> None:
@@ -173,20 +192,11 @@ class Judge(ABC):
 
 def reimburse(rewards: Mapping[str, int], before: Mapping[str, int], challenger: str, fee: int) -> dict[str, int]:
     """Move up to `fee` wei to the challenger, from the rewards that its appeal raised above `before`."""
-    accounts = sorted(rewards)
-    gains = [max(0, rewards[account] - before.get(account, 0)) for account in accounts]
-    cuts = split(min(fee, sum(gains)), gains)
-    after = {account: rewards[account] - cut for account, cut in zip(accounts, cuts, strict=True)}
-    if fee and any(gains):
-        after[challenger] = after.get(challenger, 0) + sum(cuts)
+    gains = {account: max(0, rewards[account] - before.get(account, 0)) for account in sorted(rewards)}
+    total = sum(gains.values())
+    # Rounding down keeps the sum of the cuts within the fee.
+    cuts = {account: min(fee, total) * gain // max(1, total) for account, gain in gains.items()}
+    after = {account: rewards[account] - cut for account, cut in cuts.items()}
+    if fee and total:
+        after[challenger] = after.get(challenger, 0) + sum(cuts.values())
     return after
-
-
-def split(reward: int, weights: Sequence[int]) -> list[int]:
-    """Split `reward` in proportion to `weights`, rounding down so that the sum never exceeds it.
-
-    >>> split(100, [1, 1, 1])
-    [33, 33, 33]
-    """
-    total = sum(weights)
-    return [reward * weight // total if total else 0 for weight in weights]

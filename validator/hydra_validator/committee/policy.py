@@ -1,13 +1,13 @@
 """A validator's decisions about its own money: which jobs to accept, and when to appeal. They are all pure."""
 
 from dataclasses import dataclass
-from enum import Enum, auto
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import AppealDecided, Appealed
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.store import EventStore
+from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.deterrence import MAX_BOND_SHARE
 from hydra_validator.committee.judge import Opinion, UnsuitableJobError
 
@@ -15,23 +15,6 @@ YEAR_SECONDS = 365 * 86_400
 BUDGET_SECONDS = 30 * 86_400
 HOURLY_FEE_TOKENS = 0.1
 STORAGE_FEE_TOKENS = 0.02
-
-
-class StakeCover(Enum):
-    """Whether a validator's stake can back one more job."""
-
-    AVAILABLE = auto()
-    HELD_BY_OTHER_JOBS = auto()
-    TOO_SMALL = auto()
-
-
-def stake_cover(needed: int, active: int, allocated: int) -> StakeCover:
-    """Compare the wei that a job needs with the `active` stake, of which other jobs have `allocated` a part."""
-    if needed > active:
-        return StakeCover.TOO_SMALL
-    if needed > active - allocated:
-        return StakeCover.HELD_BY_OTHER_JOBS
-    return StakeCover.AVAILABLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,18 +58,35 @@ class Policy:
                 remedy="raise the `validator-fee`",
             )
 
-    def check_bond(self, bond: int, stake: int) -> None:
-        """Raise UnsuitableJobError unless a validator with `stake` wei may risk `bond` wei for an accusation.
+    def check_stake(self, allocation: int, bond: int, *, active: int, allocated: int) -> None:
+        """Check that a validator's stake can back one more job. All amounts are in wei.
 
-        The sponsor sets the bond, and a member must accuse whatever it finds. Declining is its only way to refuse.
+        Args:
+            allocation: The stake that accepting the job locks.
+            bond: The stake that must stay free so that the validator can accuse a step. The sponsor sets the bond, and
+                a committee member must accuse whatever it finds, so declining the job is the only way to refuse it.
+            active: The validator's whole stake.
+            allocated: The part of that stake that other jobs have locked.
+
+        Raises:
+            UnsuitableJobError: The bond is above the operator's limit, or the whole stake is too small.
+            HydraError: Other jobs hold too much of the stake. The caller retries, since they may end in time.
         """
-        limit = int(MAX_BOND_SHARE * stake) if self.max_bond is None else self.max_bond
+        tokens = self.currency.format
+        limit = int(MAX_BOND_SHARE * active) if self.max_bond is None else self.max_bond
         if bond > limit:
             raise UnsuitableJobError(
-                f"the bond of an accusation is {self.currency.format(bond, 'up')}",
-                expected=f"at most {self.currency.format(limit)}",
+                f"the bond of an accusation is {tokens(bond, 'up')}",
+                expected=f"at most {tokens(limit)}",
                 remedy="lower the job's --min-stake, or raise the validator's --max-bond",
             )
+        needs = f"the job needs {tokens(allocation, 'up')} of this validator's stake of {tokens(active)}"
+        if bond:
+            needs += f", and {tokens(bond, 'up')} more for the bond of an accusation"
+        if allocation + bond > active:
+            raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
+        if allocation + bond > active - allocated:
+            raise HydraError(f"{needs}; other jobs hold {tokens(allocated)}")
 
     def affords_appeal(self, check: Opinion, fee: int, stake: int, spent: int) -> bool:
         """Return whether the budget has room for an appeal that costs `fee`, after `spent` on others. All in wei."""

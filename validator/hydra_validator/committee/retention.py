@@ -13,7 +13,6 @@ from pathlib import Path
 
 from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, JobOpened, RoundSettled, VoteOpened
 from hydra_node.chain.contracts.lifecycle import job_state, retained_until
-from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.events import Notice
@@ -28,7 +27,7 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job_files import NoModelError, pin_model, pin_result
 from hydra_node.system import filesystem
 from hydra_validator.committee.agenda import Agenda
-from hydra_validator.committee.judge import Services, UnsuitableJobError
+from hydra_validator.committee.judge import Services, UnsuitableJobError, deployment_folder
 from hydra_validator.committee.resources import free_disk
 from hydra_validator.events import ValidatorTopic
 
@@ -75,7 +74,7 @@ def reserve(services: Services, job_id: int, size: int) -> None:
     Raises:
         UnsuitableJobError: The disk cannot hold this and the reservations of the other jobs that are running.
     """
-    folder = _reservations(services)
+    folder = filesystem.private_directory(deployment_folder(services, "reserved"))
     total = 0
     # Written before the others are read: of two jobs that are appraised at once, at least one sees the other.
     filesystem.write_private(folder / str(job_id), b"%d" % size)
@@ -92,23 +91,14 @@ def reserve(services: Services, job_id: int, size: int) -> None:
 
 def release(services: Services, job_id: int) -> None:
     """Delete the reservation and the inputs of a job that this validator has declined. Blocking."""
-    filesystem.remove(_reservations(services) / str(job_id))
+    filesystem.remove(deployment_folder(services, "reserved") / str(job_id))
     filesystem.remove(job_folder(services, job_id))
     tags.discard(services.host.store, lambda name: name.startswith(f"{input_tag(job_id)}/"))
 
 
 def job_folder(services: Services, job_id: int) -> Path:
     """Return the folder for what a validator derives from a job. The folder is deleted when the job's data expires."""
-    return _deployment_folder(services, "derived") / str(job_id)
-
-
-def _reservations(services: Services) -> Path:
-    return filesystem.private_directory(_deployment_folder(services, "reserved"))
-
-
-def _deployment_folder(services: Services, name: str) -> Path:
-    client = services.watch.client
-    return services.host.directory / name / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
+    return deployment_folder(services, "derived") / str(job_id)
 
 
 async def fetch_results(services: Services) -> None:
@@ -118,11 +108,11 @@ async def fetch_results(services: Services) -> None:
     """
     watch = services.watch
     await watch.until_time(1)
-    agenda = await watch.call(Agenda.load, services, "fetch")
+    agenda = await watch.call(Agenda, services, "fetch")
     while True:
         for job_id in _ended(services, agenda):
             try:
-                if not _has_expired(services, job_id):
+                if watch.now <= _expiry(services, job_id):
                     await _fetch_result(services, job_id)
                 agenda.finish(job_id)
             except (HydraError, OSError) as error:
@@ -164,7 +154,7 @@ async def delete_expired(services: Services) -> None:
     """Delete each job's data when it expires, until canceled."""
     watch = services.watch
     await watch.until_time(1)
-    agenda = await watch.call(Agenda.load, services, "delete")
+    agenda = await watch.call(Agenda, services, "delete")
     while True:
         now = watch.now
         expiries = {job_id: _expiry(services, job_id) for job_id in _ended(services, agenda)}
@@ -175,8 +165,7 @@ async def delete_expired(services: Services) -> None:
             if expired:
                 await asyncio.to_thread(_delete, services, expired)
         except (HydraError, OSError) as error:
-            text = f"cannot delete expired data; retrying tomorrow: {error}"
-            services.report(Notice(text))
+            services.report(Notice(f"cannot delete expired data; retrying tomorrow: {error}"))
         else:
             # Each is looked at again a day later, since a download may still have been under way.
             for job_id in expired:
@@ -230,10 +219,6 @@ def _put(store: BlockStore, node: dag.Node) -> Cid:
     cid = Cid.of(Multicodec.DAG_CBOR, data)
     store.put(cid, data)
     return cid
-
-
-def _has_expired(services: Services, job_id: int) -> bool:
-    return services.watch.now > _expiry(services, job_id)
 
 
 def _expiry(services: Services, job_id: int) -> int:

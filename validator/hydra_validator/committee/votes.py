@@ -1,8 +1,7 @@
 """Votes and proposals as recorded by events, and ballots as stored between commit and reveal."""
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
-import msgspec
 from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.codec import encode_values
@@ -10,37 +9,28 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result, Vote
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_validator.committee.judge import ProposedResult, VoteInputs
 
 ABSTENTION = Ballot(Result(bytes(32), 0, last=False, penalties=[], evidence_cid=""), 0, fault=False)
 
 
-@dataclass(frozen=True, slots=True)
-class SealedBallot:
-    """A ballot and the salt of its commitment."""
+def salt_of(client: ChainClient, opened: events.VoteOpened) -> bytes:
+    """Return the secret salt of this validator's commitment in a vote.
 
-    ballot: Ballot
-    salt: bytes
+    The salt is derived from the wallet, so that any machine with the wallet can reveal the ballot.
+    """
+    # After a reorg, the same ID can name another vote, and the first one's salt may have been revealed.
+    return client.derive_secret(f"ballot-salt/{opened.vote_id}/{opened.block_hash.hex()}")
 
-    @classmethod
-    def seal(cls, client: ChainClient, opened: events.VoteOpened, ballot: Ballot) -> "SealedBallot":
-        """Add a salt that derives from the wallet, so that any machine with the wallet can reveal the ballot."""
-        # After a reorg, the same ID can name another vote, and the first one's salt may have been revealed.
-        return cls(ballot, client.derive_secret(f"ballot-salt/{opened.vote_id}/{opened.block_hash.hex()}"))
 
-    @classmethod
-    def load(cls, secrets: SecretStore, key: str) -> "SealedBallot | None":
-        record = secrets.get(key)
-        return None if record is None else msgspec.json.decode(str(record["json"]), type=cls)
+def commitment_of(client: ChainClient, opened: events.VoteOpened, ballot: Ballot) -> bytes:
+    """Return the hash by which this validator commits to a ballot before it reveals the ballot.
 
-    def save(self, secrets: SecretStore, key: str) -> None:
-        secrets.put(key, {"json": msgspec.json.encode(self).decode()})
-
-    def commitment(self, client: ChainClient, vote_id: int) -> bytes:
-        """Return `Voting.commitmentOf` without disclosing the ballot to the RPC provider."""
-        values = (client.deployment.chain_id, client.voting.address, vote_id, client.address, self.ballot, self.salt)
-        return keccak(encode_values(("uint256", "address"), "Voting", "commitmentOf", values))
+    This equals the contract's `Voting.commitmentOf`, but calling that would disclose the ballot to the RPC provider.
+    """
+    salt = salt_of(client, opened)
+    values = (client.deployment.chain_id, client.voting.address, opened.vote_id, client.address, ballot, salt)
+    return keccak(encode_values(("uint256", "address"), "Voting", "commitmentOf", values))
 
 
 def schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
@@ -56,11 +46,9 @@ def inputs_of(history: EventStore, vote_id: int) -> VoteInputs:
     """Return the reports of a vote so far."""
     (vote,) = history.find(events.VoteOpened, vote_id=vote_id)
     (opened,) = history.find(events.RoundOpened, job_id=vote.job_id, round=vote.round)
-    reports = ((event.weight, event.holdings) for event in history.find(events.Reported, vote_id=vote_id))
-    terms = vote.vote
-    return VoteInputs(
-        opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), by_jury=terms.attempt > 0
-    )
+    reported = history.find(events.Reported, vote_id=vote_id)
+    reports = tuple((event.weight, event.holdings) for event in reported if event.holdings)
+    return VoteInputs(opened, vote_id, vote.vote.quorum, reports, by_jury=vote.vote.attempt > 0)
 
 
 def proposal_of(history: EventStore, event: events.ResultProposed | events.RoundSettled) -> ProposedResult:

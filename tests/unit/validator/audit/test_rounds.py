@@ -322,7 +322,7 @@ async def test_a_voters_own_failure_cuts_no_pay(job: RecordedJob, error: Excepti
 async def test_a_validator_whose_sandbox_fails_doubts_only_a_false_pay_or_a_penalty(
     job: RecordedJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("hydra_validator.audit.judge.job_state", lambda *_: Mock(validator_fee=1))
+    monkeypatch.setattr("hydra_validator.committee.judge.job_state", lambda *_: Mock(validator_fee=1))
     swarm = job.restart()
     job.certify(swarm, swarm.train(1))
     round_ = await job.open_round()
@@ -408,7 +408,7 @@ async def test_a_validator_without_a_sandbox_does_not_appeal_a_true_dismissal(
 def judge_without_sandbox(
     job: RecordedJob, monkeypatch: pytest.MonkeyPatch, error: type[Exception] = CouldNotCheckError
 ) -> TrainingJudge:
-    monkeypatch.setattr("hydra_validator.audit.judge.job_state", lambda *_: Mock(validator_fee=1))
+    monkeypatch.setattr("hydra_validator.committee.judge.job_state", lambda *_: Mock(validator_fee=1))
     monkeypatch.setattr(job.bench, "compute", AsyncMock(side_effect=error("it failed")))
     judge = TrainingJudge(job.bench.services, JOB_ID)
     judge._bench = job.bench

@@ -53,7 +53,8 @@ def revealed(found: tuple[items.Item, ...], count: int | None = None) -> Reveal:
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
-    return Payloads(host, 1, POLICY, stall_seconds, workers=Workers(), grant=NOTHING)  # type: ignore[arg-type]
+    scoring: Any = SimpleNamespace(job_id=1, policy=POLICY, workers=Workers(), grant=NOTHING)
+    return Payloads(host, scoring, stall_seconds)
 
 
 async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.Item, ...], str]:

@@ -14,7 +14,7 @@ from hydra_node.chain.rewards import NO_ROOT, RewardTree
 from hydra_node.chain.rewards import leaf as hash_leaf
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
-from hydra_validator.committee.judge import split
+from hydra_validator.committee.judge import reimburse
 from hydra_validator.scoring.pay import InvitedPlace
 from hydra_validator.scoring.report import PayloadRef, ReportHeader, build, verify
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
@@ -125,8 +125,11 @@ def test_a_campaign_in_which_nothing_was_accepted_has_a_report_too() -> None:
 
 
 @given(st.integers(0, 2**96 - 1), st.lists(st.integers(0, 6_400_000), max_size=30))
-def test_a_split_never_gives_out_more_than_there_is(reward: int, weights: list[int]) -> None:
-    parts = split(reward, weights)
+def test_a_reimbursement_never_takes_more_than_the_fee(fee: int, weights: list[int]) -> None:
+    gains = {str(account): weight for account, weight in enumerate(weights)}
+    after = reimburse(gains, {}, "challenger", fee)
+    parts, reward = [gain - after[account] for account, gain in gains.items()], min(fee, sum(weights))
+    assert sum(after.values()) == sum(weights)
     assert sum(parts) <= reward
     if sum(weights):
         assert reward - sum(parts) < len(weights)
