@@ -310,9 +310,8 @@ class Client:
         Args:
             *models: Finished jobs or exported folders. Each further one is compared with the first by a paired test.
                 A single job is compared with its baseline.
-            test: Labeled rows with the training data's columns. Default: the `test` of the last job that has one,
-                or else the rows that the last job has held out.
-            group_by: Columns of `test` by whose values the results are divided. Default: as in that job's request.
+            test: Labeled rows with the training data's columns. Default: the rows that the last job has held out.
+            group_by: Columns of `test` by whose values the results are divided.
             columns: How to read `test`, if its columns have other names than in training.
 
         Raises:

@@ -153,7 +153,7 @@ def test_a_model_that_could_not_be_saved_is_refused_before_its_job_is_planned(hy
     assert_error(hydra(*create, str(tmp_path)), "exists", "not paid again")
     assert_error(hydra(*create, str(tmp_path / "none" / "model")), "directory", "does not exist")
     assert_error(hydra(*create, str(tmp_path / "model"), "--no-wait"), "--out cannot be used with --no-wait")
-    assert_error(hydra(*create, str(tmp_path / "model"), "--test", str(tmp_path)), "would change the job's input")
+    assert_error(hydra(*create, str(tmp_path / "model"), "--data", str(tmp_path)), "would change the job's input")
 
 
 def test_a_model_is_not_saved_where_it_would_make_a_repeated_request_pay_again(hydra: Command, tmp_path: Path) -> None:

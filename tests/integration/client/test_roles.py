@@ -136,7 +136,6 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
             JobRequest(
                 model="mlp",
                 data=[campaign, tmp_path / "more.csv"],
-                test=tmp_path / "test.csv",
                 columns=wanted.columns,
                 reward=100,
                 training=training,
@@ -150,8 +149,7 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     assert [event.steps for event in seen if isinstance(event, events.Progress)][-1] == 20
     assert done.claimed_wei == done.samples * job.status().rate_per_sample_wei > 0
     assert questions[-1].startswith(f"Publish the data 'campaign:1', the data {str(tmp_path / 'more.csv')!r} and")
-    assert any(isinstance(event, events.Evaluated) for event in seen)
-    assert sponsor.evaluate(job) == sponsor.evaluate(job, test=tmp_path / "test.csv")
+    assert sponsor.evaluate(job, test=tmp_path / "test.csv")[0].test == "test.csv"
     assert any(isinstance(event, events.Validated) for event in seen) and job.curve().baseline
     metrics = job.measure()
     assert metrics["after"]["accuracy"] > 0.5

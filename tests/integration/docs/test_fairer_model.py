@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -52,7 +51,8 @@ def test_the_weakest_group_is_found_and_improved(folder: Path) -> None:
     assert any(f"--want {WEAKEST.replace(' ', '')} " in command for command in COMMANDS)
     assert f"better: {WEAKEST}" in printed
 
-    lines = run_in(folder / HOME, "job", "evaluate", "1", "3", "--json", timeout=300).stdout.splitlines()
+    test_set = ("--test", str(folder / LOANS / "test.csv"), "--group-by", "work")
+    lines = run_in(folder / HOME, "job", "evaluate", "1", "3", *test_set, "--json", timeout=300).stdout.splitlines()
     before, after = (json.loads(line)["outcome"]["worst"] for line in lines)
     assert before["name"] == WEAKEST and before["score"]["value"] < 0.3 and after["score"]["value"] > 0.8
     client_in(folder).job(3).export(folder / "model")
@@ -92,34 +92,6 @@ def test_a_campaign_can_be_named_wherever_data_is(folder: Path) -> None:
     assert sum(group.reference for group in following.status().coverage) == rows
     with pytest.raises(HydraError, match="1 is a training job"):
         client.dataset("campaign:1")
-
-
-@pytest.mark.slow
-def test_a_test_set_changes_nothing_that_is_published(folder: Path) -> None:
-    def planned(**test: object) -> tuple[object, set[object]]:
-        """Return the spec, and what the node holds at the moment when the sponsor would be asked to pay."""
-        held: set[object] = set()
-
-        def on_event(event: events.Event) -> None:
-            if isinstance(event, events.Plan):
-                held.update(client.storage.contents())
-
-        client = client_in(folder, on_event)
-        return client.plan_job(JobRequest(model="mlp", data=folder / LOANS / "bank.csv", **test)).spec, held
-
-    assert planned(test=folder / LOANS / "test.csv", group_by=["work"]) == planned()
-
-
-@pytest.mark.slow
-def test_a_lost_test_set_costs_neither_the_job_nor_its_export(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    shutil.move(folder / HOME / "outcomes", folder / "outcomes")
-    moved = (folder / LOANS / "test.csv").rename(folder / "moved.csv")
-    job = client_in(folder).job(1)
-    job.wait().export(folder / "first")
-    assert "job 1 was not evaluated" in capsys.readouterr().out
-    moved.rename(folder / LOANS / "test.csv")
-    job.wait()
-    assert f"worst subgroup with 10+ rows: {WEAKEST}" in capsys.readouterr().out
 
 
 @pytest.mark.slow

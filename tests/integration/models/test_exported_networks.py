@@ -9,7 +9,7 @@ import pytest
 from PIL import Image
 
 import hydra_node
-from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions, events
+from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions
 from tests.support.data import save_table
 from tests.support.model_cards import card_predict, run_card_code, run_script
 
@@ -18,15 +18,12 @@ WITHOUT = ["torch", "sklearn"]
 
 
 def train(out, model, data, **request):
-    seen: list[events.Event] = []
-    client = Client(Config(home=out.parent / "home"), on_event=seen.append)
-    client.train_locally(JobRequest(model=model, data=data, **request), out)
-    return seen
+    Client(Config(home=out.parent / "home")).train_locally(JobRequest(model=model, data=data, **request), out)
 
 
-def score_of(seen):
-    [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated) and each.outcome["reference"])
-    return outcome["overall"]["score"]["value"]
+def score_of(out, test):
+    [outcome] = Client(Config(home=out.parent / "home")).evaluate(out, test=test)
+    return outcome.overall.score.value
 
 
 def orders(seed, count=200):
@@ -71,7 +68,7 @@ def model(tmp_path_factory):
     test.loc[:5, "value"] = None
     test.loc[5:9, "Land"] = "FR"
     test.to_csv(folder / "test.csv", index=False)
-    train(folder / "first", "mlp", save_table(folder / "train.parquet", labeled_orders(0)), test=folder / "test.csv")
+    train(folder / "first", "mlp", save_table(folder / "train.parquet", labeled_orders(0)))
     return folder / "first"
 
 
@@ -79,7 +76,7 @@ def test_the_card_reproduces_its_accuracy(model):
     found = run_card_code(model, "result = predict('../test.csv').label.tolist()", without=WITHOUT)
     accuracy = np.mean(labeled_orders(1).label == found)
     assert accuracy > 0.75
-    assert re.search(rf"accuracy {accuracy:.1%}.* 200 ", (model / "README.md").read_text(encoding="utf-8"))
+    assert score_of(model, model.parent / "test.csv") == pytest.approx(accuracy)
 
 
 def test_the_card_takes_what_a_pandas_user_has(model):
@@ -110,20 +107,22 @@ def test_a_regression_reproduces_its_error_in_its_unit(tmp_path):
     table[200:].to_csv(tmp_path / "test.csv", index=False, sep=";", decimal=",", encoding="utf-8-sig")
     columns = ReadOptions(label="grams", label_kind="number", skip_unlabeled=True)
     data = save_table(tmp_path / "train.parquet", table[:200])
-    seen = train(tmp_path / "first", "mlp", data, columns=columns, test=tmp_path / "test.csv")
+    train(tmp_path / "first", "mlp", data, columns=columns)
+    score = score_of(tmp_path / "first", tmp_path / "test.csv")
     found = run_card_code(tmp_path / "first", "result = predict('../test.csv').value.tolist()", without=WITHOUT)
-    assert np.sqrt(np.mean((table.grams[200:] - found) ** 2)) == pytest.approx(score_of(seen), rel=1e-5)
+    assert np.sqrt(np.mean((table.grams[200:] - found) ** 2)) == pytest.approx(score, rel=1e-5)
     assert (table.grams[200:] - found).abs().mean() < 300
 
 
 def test_a_cnn_reproduces_its_accuracy(tmp_path):
     write_photos(tmp_path / "train", ["top", "bottom"], 0)
     files = write_photos(tmp_path / "test", ["top", "bottom"], 1, side=30)
-    seen = train(tmp_path / "first", "cnn", tmp_path / "train", test=tmp_path / "test")
+    train(tmp_path / "first", "cnn", tmp_path / "train")
+    score = score_of(tmp_path / "first", tmp_path / "test")
     then = "result = predict(inputs).label.tolist()"
     found = run_card_code(tmp_path / "first", then, list(map(str, files)), without=WITHOUT)
-    assert np.mean(np.array(found) == [each.parent.name for each in files]) == pytest.approx(score_of(seen))
-    assert score_of(seen) > 0.7
+    assert np.mean(np.array(found) == [each.parent.name for each in files]) == pytest.approx(score)
+    assert score > 0.7
 
 
 def test_an_exported_network_is_refused_as_the_start_of_a_job(model, tmp_path):

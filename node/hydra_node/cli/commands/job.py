@@ -8,7 +8,7 @@ import typer
 
 from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import COLUMN_MAPPING, NumberArgument, reject_conflicts
+from hydra_node.cli.console.options import COLUMN_MAPPING, GroupByOption, NumberArgument, reject_conflicts
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.plain import plain_fields
 from hydra_node.client.campaigns import Campaign
@@ -169,9 +169,7 @@ def evaluate(
     context: typer.Context,
     models: Annotated[list[str], typer.Argument(help="Numbers of finished jobs, or exported folders.")],
     test: Annotated[str, typer.Option(metavar="FILE", help="Private test set, for results by --group-by COLUMN.")] = "",
-    group_by: Annotated[
-        list[str], typer.Option(metavar="COLUMN", help="Column of the test set that defines groups. Repeatable.")
-    ] = [],
+    group_by: GroupByOption = [],
     validation: Annotated[bool, typer.Option("--validation", help="Use each job's own held-out rows.")] = False,
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=COLUMN_MAPPING)],
@@ -180,8 +178,7 @@ def evaluate(
     """Compare models on the same rows, by class and group.
 
     Says whether each model really differs from the first, or a single job from its baseline. Without --test, it uses
-    the test set that was given to `job create`, or else the last job's held-out rows. With --validation, it instead
-    gives each job's results at each checkpoint.
+    the last job's held-out rows. With --validation, it instead gives each job's results at each checkpoint.
     The dashboard and later model cards show the latest results.
 
     Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect

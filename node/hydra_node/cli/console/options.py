@@ -13,6 +13,9 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or cam
 FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, or a folder or archive of these or of images"
 
 NameOption = Annotated[str, typer.Option(help="What the host of the link calls you. Default: your user name.")]
+GroupByOption = Annotated[
+    list[str], typer.Option(metavar="COLUMN", help="Column of the test set that defines groups. Repeatable.")
+]
 
 COLUMN_MAPPING = ("label", "text", "image", "parts", "split", "sheet", "encoding", "skip_unlabeled", "skip_unusable")
 """The fields of `ReadOptions` that still apply if a campaign or a trained model has already settled the schema."""

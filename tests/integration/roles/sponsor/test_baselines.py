@@ -81,8 +81,7 @@ def test_n_grams_are_exported_for_a_language_that_the_model_lacks(client, seen, 
     use_as_default(monkeypatch, save_model("bert", tmp_path / "bert"))
     out = tmp_path / "out"
     data = save_table(tmp_path / "train.parquet", reviews(200, 1, words))
-    test = save_table(tmp_path / "test.parquet", reviews(60, 2, words))
-    request = JobRequest(data=data, test=test, training=BARELY)
+    request = JobRequest(data=data, training=BARELY)
     exported = client.train_locally(request, out)
 
     [plan] = [each for each in seen if isinstance(each, events.Plan)]

@@ -53,13 +53,15 @@ def newcomer(tmp_path: Path, seen: list[events.Event]) -> Client:
 
 def test_a_local_run_exports_and_evaluates_a_model_and_keeps_nothing(newcomer, table, seen, tmp_path, monkeypatch):
     monkeypatch.setattr(Host, "start", lambda *_, **__: pytest.fail("a peer could serve the private rows"))
-    request = replace(table, test=write_rows(tmp_path / "test.csv", 100, 2), group_by=["region"])
-    exported = newcomer.train_locally(request, tmp_path / "out")
+    exported = newcomer.train_locally(table, tmp_path / "out")
+    test = write_rows(tmp_path / "test.csv", 100, 2)
+    [outcome] = newcomer.evaluate(tmp_path / "out", test=test, group_by=["region"])
+    assert any("south" in each.name for each in outcome.slices)
     assert exported.metrics["after"]["accuracy"] >= 0.9
     assert predictions(tmp_path / "out", [{"x": 2, "y": 1, "region": "north"}]) == ["yes"]
     card = (tmp_path / "out" / "README.md").read_text()
     assert any("worst class with 10+ rows: " in each.message for each in seen)
-    assert "own machine" in card and "south" in card and "hydra-node job" not in card and "None" not in card
+    assert "own machine" in card and "hydra-node job" not in card and "None" not in card
     assert [each.steps for each in seen if isinstance(each, events.Progress)][-1] == 40
     assert not [each for each in newcomer.config.home.rglob("*") if each.is_file()]
 
@@ -86,16 +88,15 @@ def test_a_model_classifies_the_kinds_of_data_on_which_it_can_train(newcomer, ta
 
 
 def test_the_errors_of_a_local_run_speak_of_no_pay_or_publication(newcomer, table, tmp_path):
-    for request, out in ((table, tmp_path), (replace(table, test=table.data), tmp_path / "out")):
-        with pytest.raises(HydraError, match=r"exists|part of the training data") as caught:
-            newcomer.train_locally(request, out)
-        assert "paid" not in str(caught.value) and "public" not in str(caught.value)
+    with pytest.raises(HydraError, match="exists") as caught:
+        newcomer.train_locally(table, tmp_path)
+    assert "paid" not in str(caught.value) and "public" not in str(caught.value)
 
 
 @pytest.mark.slow
-def test_a_mistake_in_the_data_does_not_wait_for_torch(table, tmp_path, monkeypatch):
+def test_a_mistake_in_the_data_does_not_wait_for_torch(tmp_path, monkeypatch):
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path / "empty"))
-    command = ["job", "create", "--dry-run", "--model", "mlp", "--data", table.data, "--test", "absent.csv"]
+    command = ["job", "create", "--dry-run", "--model", "mlp", "--data", "absent.csv"]
     run = subprocess.run(
         [sys.executable, "-Ximporttime", "-m", "hydra_node", *command], capture_output=True, check=False
     )

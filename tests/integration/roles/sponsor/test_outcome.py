@@ -11,18 +11,17 @@ from harness.planning import store_program
 from harness.single_process import evaluate, train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
-from hydra_node.datasets import importing
+from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.evaluation import comparison, outcome_text
-from hydra_node.evaluation.holdout import Holdout
-from hydra_node.events import Notice
+from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.roles.sponsor.jobs import evaluating, trained_model
+from hydra_node.roles.sponsor.jobs import trained_model
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from tests.integration.roles.sponsor.test_tasks import ROWS
 from tests.support.ipfs.datasets import picture, write_files
@@ -69,11 +68,12 @@ def train(ipfs, model, source, job=1, steps=60, *, license_name="none"):
 
 
 def check(ipfs, data, test, *group_by) -> list[str]:
-    """Return the warnings that precede the payment."""
-    events = []
-    holdout = Holdout(test, group_by, ReadOptions())
-    evaluating.check(ipfs, holdout, dataset=store(ipfs, data), sources=[data], report=events.append)
-    return [each.message for each in events if isinstance(each, Notice)]
+    """Read a test set as an evaluation does, and return its warnings."""
+    training = sharded.open_dataset(ipfs, store(ipfs, data))
+    with open_holdout(ipfs, Holdout(test, group_by, ReadOptions()), training.used_columns(), print) as table:
+        rows = HoldoutRows.read(table, training.used_columns())
+        rows.groupings(group_by)
+    return rows.warnings(rows.count_in(training))
 
 
 def measure(ipfs, models, holdout):
@@ -97,7 +97,7 @@ def scores(outcome):
         (animals("cat"), ["home"], "no column 'home' to group by"),
     ],
 )
-def test_an_unusable_test_set_is_refused_before_paying(ipfs, rows, group_by, reason):
+def test_an_unusable_test_set_is_refused(ipfs, rows, group_by, reason):
     with pytest.raises(HydraError, match=reason):
         check(ipfs, write("data.json", animals("cat", "dog")), write("held.json", rows), *group_by)
 
@@ -107,8 +107,6 @@ def test_rows_that_would_be_trained_on_are_noticed(ipfs):
     unseen = animals("cat", offset=0.01)
     [warning] = check(ipfs, "data", write("held.json", unseen + animals("dog")[:3]))
     assert "3 of the 23 test rows also occur" in warning
-    with pytest.raises(HydraError, match="is part of the training data"):
-        check(ipfs, "data", write("data/held.json", unseen))
 
     write("splits/train.json", animals("cat", "dog"))
     write("splits/test.json", unseen)

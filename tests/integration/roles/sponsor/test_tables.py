@@ -11,6 +11,7 @@ from sklearn.ensemble import HistGradientBoostingClassifier
 from hydra_node import Client, Config, JobRequest, events
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
+from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.baseline import fit_baseline
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.exported.baseline_model import BaselineMethod
@@ -43,22 +44,22 @@ def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_p
     homes["label"] = 2000 * homes.area + 50_000 * (homes.town == "Ely") + random.normal(0, 5000, 400)
     test = homes[300:].copy()
     test.loc[300, ["area", "town"]] = None, "Rye"
-    exported, seen = train(
-        tmp_path, data=homes[:300], test=save_table(tmp_path / "test.parquet", test), group_by=["town"]
-    )
+    exported, seen = train(tmp_path, data=homes[:300])
 
     with pytest.warns(match="'town': 1 unknown.*Rye"):
         predicted = predictions(tmp_path / "out", test)
     assert predicted[0] == pytest.approx(225_000, abs=25_000)
-    [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated) and each.outcome["reference"])
+    client = Client(Config(home=tmp_path / "home"))
+    [outcome] = client.evaluate(tmp_path / "out", test=save_table(tmp_path / "test.parquet", test), group_by=["town"])
     error = np.sqrt(np.mean((test.label - predicted) ** 2))
-    assert outcome["overall"]["score"]["value"] == pytest.approx(error, rel=1e-3)
+    assert outcome.overall.score.value == pytest.approx(error, rel=1e-3)
     assert 3000 < exported.metrics["after"]["rmse"] < 9000
     [plan] = (each for each in seen if isinstance(each, events.Plan))
     assert re.search(r"baseline: .*, root mean squared error .* on 300 rows", plan.message)
     assert re.search(r"baseline, cross-validated: .*, root mean squared error", exported.message)
     card = (tmp_path / "out" / "README.md").read_text()
-    assert "trained model: root mean squared error" in card and "| root mean squared error |" in card
+    assert "trained model: root mean squared error" in card
+    assert "| root mean squared error |" in outcome_text.for_card(outcome)
 
 
 @pytest.mark.slow

@@ -4,10 +4,12 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from typer.testing import CliRunner
 
 from examples.demo.cluster import with_keys
 from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.cli.main import app as node
 from hydra_node.roles.sponsor.campaigns.names import as_list
 from hydra_node.roles.sponsor.jobs.create import job_key
 from tests.unit.cli.commands.test_help import COMMANDS
@@ -67,9 +69,13 @@ def test_python_finds_the_job_of_the_same_command(tmp_path: Path) -> None:
     )
 
 
-def test_every_source_counts_but_the_test_set_does_not(tmp_path: Path) -> None:
+def test_a_test_set_among_the_training_files_is_refused(tmp_path: Path) -> None:
+    command = ["job", "create", "--dry-run", f"--data={tmp_path}", f"--test={tmp_path / 'test.csv'}"]
+    assert "is part of the training data" in str(CliRunner().invoke(node, command).exception)
+
+
+def test_every_source_counts(tmp_path: Path) -> None:
     (more := tmp_path / "more.csv").write_text("1")
     both = key(Path("campaign:1"), f"--data={more}")
-    assert key(Path("campaign:1"), f"--data={more}", "--test=test.csv", "--group-by=sex") == both
     more.write_text("2")
     assert len({both, key(Path("campaign:1"), f"--data={more}"), key(Path("campaign:1")), key(more)}) == 4

@@ -20,7 +20,7 @@ from hydra_node.roles.participant.datasets import reachable_chain
 from hydra_node.roles.participant.listing import title_file
 from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
-from hydra_node.roles.sponsor.jobs import evaluating, records, summary
+from hydra_node.roles.sponsor.jobs import records, summary
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.follow import follow, open_job, resume
@@ -44,7 +44,7 @@ from hydra_node.system.filesystem import write_private
 from hydra_node.system.options import require_type
 from hydra_node.system.terminal import pluralize
 
-_NO_PART_OF_THE_JOB = {"test": None, "group_by": (), "early_stopping": True, "details": False}
+_NO_PART_OF_THE_JOB = {"early_stopping": True, "details": False}
 """The fields of a request that must not escrow a second reward when they change, with their defaults."""
 
 
@@ -65,7 +65,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     request = replace(request, trainers=inputs.trainers)
     chain = session.signer
     session.report(Busy("looking for an equal job"))  # which reads all of the data
-    delivery = ModelDelivery(session, out, has_new_test=inputs.holdout is not None) if wait else None
+    delivery = ModelDelivery(session, out) if wait else None
 
     with temporary_store() as store:
         # 1. Look for the job of an equal request. Planning takes long, but only a plan tells modules apart.
@@ -91,8 +91,6 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             # 3. Give the program and the samples to the wallet's node, which serves them.
             session.report(Busy("waiting for the job to be opened"))
             copy_inputs(planned.spec, store, WalletNode(session).block_store())
-            if inputs.holdout:
-                records.save_holdout(session.config.home, planned.spec.digest(), inputs.holdout)
             earlier = records.load_own_job(session.config.home, planned.spec.digest())
             if not (earlier and earlier.may_export_baseline):  # the job that has left the model open still needs that
                 records.save_own_job(session.config.home, planned.spec.digest(), planned.validation)
@@ -103,8 +101,6 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
         number = session.run(escrow)
     else:
         warn_of_later_withdrawals(session, inputs, number)
-        if inputs.holdout:
-            evaluating.remember(session, number, inputs.holdout)
         _save_choices(session, number, request)
         session.run(partial(resume, session, number=number, delivery=delivery))
     return number
@@ -148,7 +144,7 @@ def _plan(
             make_plan = partial(make_plan, default_links="lan")
 
     async def work(report: Listener) -> JobPlan:
-        async with open_store(session, inputs, store) as ipfs:
+        async with open_store(session, inputs.sources.values(), store) as ipfs:
             return await asyncio.to_thread(make_plan, request, inputs, ipfs, report)
 
     planned = session.run(work)

@@ -7,7 +7,7 @@ from pathlib import Path
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, ModelExported, Note
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs import evaluating, export, records
+from hydra_node.roles.sponsor.jobs import export
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.session import Session
@@ -15,15 +15,10 @@ from hydra_node.session.session import Session
 
 @dataclass
 class ModelDelivery:
-    """Evaluates a job on its test set, if it has one, and saves its model as `out`, if that is given.
-
-    A checkpoint that has results is evaluated again only if the sponsor `has_new_test`.
-    """
+    """Saves a job's model as `out`, if that is given."""
 
     session: Session
     out: Path | None = None
-    has_new_test: bool = False
-    _is_done: bool = field(default=False, init=False)
     _exported: ModelExported | None = field(default=None, init=False)
     _card: bytes | None = field(default=None, init=False)
 
@@ -31,36 +26,28 @@ class ModelDelivery:
         """Deliver before the job has ended. A failure must not end the command, which has yet to collect the refund."""
         try:
             await self._deliver(ipfs, number, report)
-            self._is_done = True
         except (HydraError, OSError) as error:
             report(Note(f"warning: cannot save the model now, and will try again when the job has ended: {error}"))
 
     async def _deliver(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
-        """Evaluate first, so that the card has the results. Raises like `find_model`."""
-        session = self.session
-        holdout = await asyncio.to_thread(evaluating.remembered, session, number)
-        if not (holdout or self.out):
+        """Save the model. Raises the errors of `find_model`."""
+        if self.out is None:
             return
         report(Busy("waiting for the model"))
-        trained = await find_model(session.reader, ipfs, session.config.home, number)
-        home = session.config.home
-        wants_trained = self.out is not None and export.is_weights_file(self.out)
-        with open_candidates(ipfs, trained, home, wants_trained=wants_trained) as candidates:
-            is_evaluated = records.load_outcome(home, str(trained.checkpoint)) is not None
-            if holdout and (self.has_new_test or not is_evaluated):
-                await evaluating.evaluate_as_requested(session, candidates, holdout, report)
-            if self.out:
-                self._exported = await export.export_found(session, candidates, self.out, report)
-                self._card = _read_card(self.out)
-        if self.out and not trained.is_final:
+        home = self.session.config.home
+        trained = await find_model(self.session.reader, ipfs, home, number)
+        with open_candidates(ipfs, trained, home, wants_trained=export.is_weights_file(self.out)) as candidates:
+            self._exported = await export.export_found(self.session, candidates, self.out, report)
+        self._card = _read_card(self.out)
+        if not trained.is_final:
             report(Note("you can use the model now; this command stays only until the job is settled"))
 
     async def conclude(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Once the job has ended, deliver unless that is done, and put the audit's result into an early card."""
-        if not self._is_done:
+        if self._exported is None:
             await self._deliver(ipfs, number, report)
             return
-        if not self.out or not self._exported or self._exported.is_final:
+        if self.out is None or self._exported.is_final:
             return
         home = self.session.config.home
         try:

@@ -164,11 +164,8 @@ async def export_found(session: Session, candidates: Candidates, path: Path, rep
         await write_model(candidates, path, outcome)
 
     lines = []
-    is_default = not candidates.wants_trained  # which `job evaluate` takes
     if outcome:
         lines.append(outcome_text.headline(outcome))
-    elif is_default and records.load_holdout(home, trained.spec.digest()):
-        lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
     elif trained.spec.validation_split and not trained.metrics:
         lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
     exported = describe_export(trained, candidates.assessment, path, *lines)

@@ -84,8 +84,8 @@ async def follow(session: Session, host: Host, report: Listener, number: int, de
         if delivery is None:
             return
         report(await recovery.run(lambda: asyncio.to_thread(collect_refund, client, number)))
-        has_model = await _store_model(client, host.ipfs, number, report, is_exported=delivery.out is not None)
-        if has_model or delivery.out:
+        await _store_model(client, host.ipfs, number, report, is_exported=delivery.out is not None)
+        if delivery.out:
             await recovery.run(partial(delivery.conclude, host.ipfs, number, report))
 
 
@@ -111,19 +111,18 @@ async def _serve(session: Session, host: Host, report: Listener, number: int, de
 
 async def _store_model(
     client: ChainClient, ipfs: IpfsClient, number: int, report: Listener, *, is_exported: bool
-) -> bool:
-    """Pin the model that an ended job has published, and return whether that has succeeded."""
+) -> None:
+    """Pin the model that an ended job has published. A failure is only reported."""
     report(Busy("waiting for the model"))
     try:
         cid = await pin_model(client, ipfs, number)
     except HydraError as error:
         report(Notice(str(error), job=number))
-        return False
+        return
     text = "this node has the model"
     if not is_exported:
         text += "; run: " + client.command(f"job export {number} --out FOLDER")
     report(Notice(text, Topic.MODEL_PINNED, job=number, details={"cid": str(cid)}))
-    return True
 
 
 async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: Listener) -> None:

@@ -7,7 +7,7 @@ reach, and are copied to the node only for a confirmed job.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from functools import partial
 from os import PathLike
 from pathlib import Path
@@ -19,7 +19,6 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
-from hydra_node.evaluation.holdout import Holdout
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -49,13 +48,11 @@ class JobInputs(NamedTuple):
 
     Attributes:
         sources: The path or CID behind each name in the data. Empty for the arrays of a module.
-        holdout: The test set, if there is one.
         trainers: The distinct addresses of the named trainers, sorted.
         datasets: What is known about those of the `sources` that are datasets, by name.
     """
 
     sources: dict[str, str]
-    holdout: Holdout | None
     trainers: list[str]
     datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
 
@@ -83,27 +80,7 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
     datasets = {name: current_dataset(session, cid) for name, cid in cids.items() if cid}
     sources |= {name: dataset.cid for name, dataset in datasets.items()}
-
-    holdout = None
-    if request.test is not None:
-        # The other options choose the training data's columns. One that is dropped there may define the groups here.
-        shared = ("encoding", "parts", "skip_unlabeled", "skip_unusable")
-        options = ReadOptions(**{name: getattr(request.columns, name) for name in shared})
-        holdout = locate_holdout(session, request.test, request.group_by, options)
-    return JobInputs(sources, holdout, trainers, datasets)
-
-
-def locate_holdout(session: Session, test: names.Source, group_by: Sequence[str], options: ReadOptions) -> Holdout:
-    """Describe a test set so that a later command finds it from any directory."""
-    source = names.resolve(session, test)
-    if (path := Path(source).expanduser()).exists():
-        source = str(path.absolute())
-    return Holdout(source, group_columns(group_by), options)
-
-
-def group_columns(group_by: Sequence[str]) -> tuple[str, ...]:
-    """Return the `group_by` option as a tuple of column names, treating a bare string as one name."""
-    return (group_by,) if isinstance(group_by, str) else tuple(group_by)
+    return JobInputs(sources, trainers, datasets)
 
 
 def confirm_data(session: Session, inputs: JobInputs) -> None:
@@ -164,8 +141,7 @@ def check_out(request: JobRequest, out: Path, remedy: str = "choose another --ou
         raise InvalidOptionError(f"{out} exists", remedy=remedy)
     check_destination(out)
     # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
-    # The test set is no part of the key, but it is read after the export.
-    paths = [str(each) for each in (*names.as_list(request.data), request.test) if isinstance(each, str | PathLike)]
+    paths = [str(each) for each in names.as_list(request.data) if isinstance(each, str | PathLike)]
     if isinstance(request.model, str | Path) and str(request.model) not in MODEL_KEYWORDS:
         paths.append(str(request.model))
     for name in paths:
@@ -184,11 +160,8 @@ def temporary_store() -> Iterator[BlockStore]:
 
 
 @contextlib.asynccontextmanager
-async def open_store(session: Session, inputs: JobInputs, store: BlockStore) -> AsyncIterator[IpfsClient]:
+async def open_store(session: Session, sources: Iterable[str], store: BlockStore) -> AsyncIterator[IpfsClient]:
     """Yield a client of a temporary store. It contacts peers only if the inputs include a CID, to read that data."""
-    sources = list(inputs.sources.values())
-    if inputs.holdout:
-        sources.append(inputs.holdout.source)
     async with contextlib.AsyncExitStack() as stack:
         fetch = None
         if any(map(importing.dataset_cid, sources)):

@@ -27,11 +27,10 @@ from hydra_node.evaluation.curve import checkpoint_spacing
 from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
 from hydra_node.events import Busy, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs import evaluating, export, summary
+from hydra_node.roles.sponsor.jobs import export, summary
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.inputs import (
-    JobInputs,
     check_out,
     confirm_data,
     open_store,
@@ -60,7 +59,7 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
     with temporary_store() as store:
 
         async def work(report: Listener) -> Plan:
-            async with open_store(session, inputs, store) as ipfs:
+            async with open_store(session, inputs.sources.values(), store) as ipfs:
                 planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
                 return summary.show_local(request, planned, report, _count_threads(session))
 
@@ -76,7 +75,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
     confirm_data(session, inputs)
 
     async def work(report: Listener) -> ModelExported:
-        async with open_store(session, inputs, store) as ipfs:
+        async with open_store(session, inputs.sources.values(), store) as ipfs:
             planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
             release_freed_memory()
             folder = session.config.home / "local" / _run_name(request, planned.spec)
@@ -86,7 +85,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
                 summary.show_local(request, planned._replace(spec=spec), report, threads)
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
-                exported = await _measure_and_export(ipfs, trained, inputs, out, report)
+                exported = await _export(ipfs, trained, out, report)
             filesystem.discard(folder)
         return exported
 
@@ -181,24 +180,13 @@ def _flush(out: Path) -> None:
             os.fsync(file.fileno())
 
 
-async def _measure_and_export(
-    ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener
-) -> ModelExported:
-    """Measure first, so that the card has the results. If that fails, a repeated run resumes after the last step."""
-    from hydra_node.evaluation.comparison import measure  # imports torch
-
+async def _export(ipfs: IpfsClient, trained: TrainedModel, out: Path, report: Listener) -> ModelExported:
+    """Compare a checkpoint with the baseline, and save the better one. If that fails, a repeated run resumes here."""
     report(Busy("waiting for the model's results"))
     with open_candidates(ipfs, trained, wants_trained=export.is_weights_file(out)) as candidates:
         assessment = await asyncio.to_thread(lambda: candidates.assessment)
-        outcome = None
-        if inputs.holdout:
-            contenders = await asyncio.to_thread(candidates.contenders, with_alternative=True)
-            # Planning has read the test set, and reported all that there is to say about it.
-            outcomes = await asyncio.to_thread(measure, ipfs, contenders, inputs.holdout, lambda _: None)
-            evaluating.announce(outcomes, report)
-            outcome = outcomes[-1]
         report(Busy("waiting for the export"))
-        await export.write_model(candidates, out, outcome)
+        await export.write_model(candidates, out, outcome=None)
     await asyncio.to_thread(_flush, out)  # the checkpoint is deleted next, and a power cut must not take both
     exported = export.describe_export(trained, assessment, out)
     report(exported)

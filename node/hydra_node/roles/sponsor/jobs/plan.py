@@ -31,7 +31,7 @@ from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import AUTO_MODEL, ModelSize, ModuleRecipe, TransformersRecipe
-from hydra_node.roles.sponsor.jobs import evaluating, training_data
+from hydra_node.roles.sponsor.jobs import training_data
 from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind, worth
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -90,7 +90,7 @@ class JobPlan(NamedTuple):
 
 
 @collecting_rarely()
-def plan(  # noqa: PLR0915  one story, which names each of its stages
+def plan(
     request: JobRequest,
     inputs: JobInputs,
     ipfs: IpfsClient,
@@ -134,9 +134,6 @@ def plan(  # noqa: PLR0915  one story, which names each of its stages
             ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model
         )
         model_name = training_data.choose_model(ipfs, dataset, str(request.model), note)
-        if inputs.holdout:
-            sources = inputs.sources.values()
-            evaluating.check(ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
         report(Busy("preparing the model and its samples"))
         from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 

@@ -2,32 +2,17 @@
 
 import hashlib
 import logging
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
-from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Assessment, Outcome, Validation
 from hydra_node.system import filesystem
 
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
-
-
-@dataclass
-class _StoredHoldout:
-    """A `Holdout` as it is decoded. msgspec refuses the bounds on the optional fields of `ReadOptions`."""
-
-    source: str
-    group_by: tuple[str, ...]
-    options: Any
-
-    def __post_init__(self) -> None:
-        self.options = ReadOptions(**self.options)
 
 
 def save_own_job(home: Path, spec_hash: bytes, validation: Validation) -> None:
@@ -48,19 +33,6 @@ def save_assessment(home: Path, checkpoint: str, assessment: Assessment) -> None
 def load_assessment(home: Path, checkpoint: str) -> Assessment | None:
     """Return what `save_assessment` has stored, if anything."""
     return load_record(_record_file(home, "assessments", checkpoint.encode()), Assessment)
-
-
-def save_holdout(home: Path, spec_hash: bytes, holdout: Holdout) -> None:
-    """Remember where a job's test set is. The spec identifies the job, which may have no number yet."""
-    save_record(_record_file(home, "test-sets", spec_hash), holdout)
-
-
-def load_holdout(home: Path, spec_hash: bytes) -> Holdout | None:
-    """Return what `save_holdout` has stored, if anything."""
-    stored = load_record(_record_file(home, "test-sets", spec_hash), _StoredHoldout)
-    if stored is None:
-        return None
-    return Holdout(stored.source, stored.group_by, stored.options)
 
 
 def save_outcome(home: Path, checkpoint: str, outcome: Outcome) -> None:

@@ -67,10 +67,6 @@ class JobRequest(Options):
     or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each item is read once, so random augmentation
     is frozen.
     """
-    test: Annotated["Source | None", COMMON] = None
-    """Private test set on which to evaluate the model. It never leaves this machine, and opens no second job."""
-    group_by: Sequence[str] = ()
-    """Columns of `test` by whose values the results are divided. The model need not read them."""
     reward: Annotated[Amount, COMMON] = ""
     """Tokens to escrow, such as 500 or "0.5 USDC". What is not spent is refunded. Only a devnet has a default."""
     title: str = ""
@@ -112,8 +108,6 @@ class JobRequest(Options):
         self.training.reject_overridden(self.spec)
         if len(self.title) > MAX_TITLE_LENGTH or not self.title.isprintable():
             raise InvalidOptionError("invalid --title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
-        if self.group_by and self.test is None:
-            raise InvalidOptionError("--group-by has no effect without --test", remedy="remove it, or add --test")
         self._check_model_fits()
 
     def _check_model_fits(self) -> None:
@@ -133,10 +127,6 @@ class JobRequest(Options):
             return
         if self.loss is None or all(isinstance(each, str | Path | names.DataHandle) for each in sources):
             raise InvalidOptionError("a module needs a loss, and its data as arrays or a torch dataset")
-        if self.test is not None:
-            raise InvalidOptionError(
-                "only your own code can run your module on a test set", remedy="remove --test, and use Job.load_into"
-            )
         inapplicable = ("task", "lora", "head_only", "max_length", "image_size", "target_language")
         self.training.reject_changed("your own module", *inapplicable)
         self.columns.reject_changed("your own module")

@@ -9,6 +9,7 @@ import pytest
 from PIL import ExifTags, Image
 
 from hydra_node import Client, Config, JobRequest, TrainingOptions
+from hydra_node.evaluation import outcome_text
 from hydra_node.models.recipe import Task
 from tests.support.model_cards import run_card_code, run_script
 from tests.support.training.pretrained import save_model
@@ -63,17 +64,17 @@ def make_row(task, folder, number):
         (Task.CAUSAL_LM, "llama", {"max_length": 48}),
     ],
 )
-def test_the_cards_code_reproduces_the_cards_score(tmp_path, task, kind, options):
+def test_the_cards_code_reproduces_the_score(tmp_path, task, kind, options):
     rows = [make_row(task, tmp_path, number) for number in range(120)]
     (tmp_path / "train.json").write_text(json.dumps(rows[:90]))
     (tmp_path / "test.json").write_text(json.dumps(rows[90:]))
     request = JobRequest(
         model=save_model(kind, tmp_path / "base"),
         data=tmp_path / "train.json",
-        test=tmp_path / "test.json",
         training=TrainingOptions(task=task, steps=30, batch=8, lr=0.02, **{"lora": 2} | options),
     )
-    Client(Config(home=tmp_path / "home")).train_locally(request, tmp_path / "out")
+    client = Client(Config(home=tmp_path / "home"))
+    client.train_locally(request, tmp_path / "out")
     card = (tmp_path / "out" / "README.md").read_text(encoding="utf-8")
     assert tmp_path.name not in card
 
@@ -81,7 +82,8 @@ def test_the_cards_code_reproduces_the_cards_score(tmp_path, task, kind, options
     score = np.mean(run_card_code(tmp_path / "out", scoring, rows[90:]))
     if task is Task.CAUSAL_LM:
         score /= np.mean([len(row["completion"]) for row in rows[90:]])
-    results = card.partition("## Results by group")[2]
+    [outcome] = client.evaluate(tmp_path / "out", test=tmp_path / "test.json")
+    results = outcome_text.for_card(outcome)
     stated, percent = re.search(r"(?:accuracy|bits per byte) ([\d.]+)(%?)", results).groups()
     last_digit = 10 ** -len(stated.partition(".")[2])
     assert 0 < score * (100 if percent else 1) == pytest.approx(float(stated), abs=0.51 * last_digit)

@@ -14,6 +14,7 @@ from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import with_role
 from hydra_node.errors import HydraError
+from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.predictions import predict
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens
@@ -119,15 +120,15 @@ def test_a_model_or_language_that_does_not_fit_is_refused(workshop, base):
 
 
 @pytest.mark.slow
-def test_a_job_on_speech_needs_no_model_and_its_card_has_the_errors_by_speaker(workshop, base, monkeypatch):
+def test_a_job_on_speech_needs_no_model_and_its_errors_are_reported_by_speaker(workshop, base, monkeypatch):
     monkeypatch.setattr(training_data, "SPEECH_MODEL", str(base))
     root = workshop.root
     (root / "a.json").write_text(json.dumps([spoken(workshop, text) for text in PITCHES] * 4))
     (root / "b.json").write_text(json.dumps([spoken(workshop, "yes") | {"speaker": name} for name in ("ann", "bo")]))
     client = Client(Config(home=root / "home"))
     training = TrainingOptions(steps=2)
-    request = JobRequest(data=root / "a.json", test=root / "b.json", training=training)
+    request = JobRequest(data=root / "a.json", training=training)
 
     client.train_locally(request, root / "out")
-    card = (root / "out/README.md").read_text(encoding="utf-8")
+    card = outcome_text.for_card(client.evaluate(root / "out", test=root / "b.json")[0])
     assert re.search(r"\| character error \|.*\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)
