@@ -177,7 +177,7 @@ class Trial:
 def plan_alone(ipfs: IpfsClient, folder: Path, model: str, epochs: float) -> JobPlan:
     """Return the plan of `job create --local` for the recordings in a `folder`."""
     request = JobRequest(model=model, data=str(folder), training=replace(ADAPTERS, epochs=epochs))
-    return plan(request, JobInputs({str(folder): str(folder)}, None, []), ipfs, _ignore, publishes=False)
+    return plan(request, JobInputs({str(folder): str(folder)}, []), ipfs, _ignore, publishes=False)
 
 
 def resized(spec: TrainingSpec, defaults: Defaults, batch: int, samples: float) -> TrainingSpec:

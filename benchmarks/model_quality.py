@@ -137,7 +137,7 @@ class Trial:
         data = _import(self.ipfs, self._store(self.train), number=self.arguments.regress)
         options = TrainingOptions(seed=self.seed, image_size=self.arguments.image_size)
         request = JobRequest(model=self.arguments.model, data=str(data.cid), links="home", training=options)
-        planned = plan(request, JobInputs({"data": str(data.cid)}, None, []), self.ipfs, _ignore)
+        planned = plan(request, JobInputs({"data": str(data.cid)}, []), self.ipfs, _ignore)
         spec = planned.spec
         steps = f"{spec.steps} steps of {spec.global_batch}"
         print(f"  {steps}, lr {spec.optimizer.lr:g}, {spec.codec}, {spec.seats} seats", flush=True)

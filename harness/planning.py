@@ -17,7 +17,7 @@ def plan_request(ipfs: IpfsClient, **fields) -> JobPlan:
     """Plan the request with these fields. Its data is a path, a CID or the arrays of a module."""
     request = JobRequest(**fields)
     sources = {} if request.loss else {fields["data"]: fields["data"]}
-    return plan(request, JobInputs(sources, None, []), ipfs, lambda _: None)
+    return plan(request, JobInputs(sources, []), ipfs, lambda _: None)
 
 
 def store_and_check(ipfs: IpfsClient, draft: Draft, options: TrainingOptions) -> tuple[TrainingSpec, GradientCheck]:

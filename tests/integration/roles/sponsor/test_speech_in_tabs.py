@@ -28,7 +28,7 @@ def planned(ipfs: IpfsClient, folder: Path, *, is_hosted: bool = True, **options
     training = TrainingOptions(validation_split=0, lora=8, **options)
     request = JobRequest(model=save_model("whisper", folder / "model"), data=data, training=training)
     told: list[Event] = []
-    found = plan(request, JobInputs({"rows": str(data)}, None, []), ipfs, told.append, is_hosted=is_hosted)
+    found = plan(request, JobInputs({"rows": str(data)}, []), ipfs, told.append, is_hosted=is_hosted)
     return found, summary.show_unpriced(request, found, told.append, "").message
 
 

@@ -82,7 +82,7 @@ def test_without_its_chain_a_job_needs_confirmation(client, tmp_path) -> None:
     assert current.cid == str(bought(ipfs)) and "may hold withdrawn items" in str(told[0])
     session = replace(Client(Config(home=tmp_path)).session, agrees=lambda _: False)
     with pytest.raises(HydraError, match="may have withdrawn"):
-        confirm_data(session, JobInputs({}, None, [], datasets={"data": current}))
+        confirm_data(session, JobInputs({}, [], datasets={"data": current}))
 
 
 def test_a_dataset_can_be_withdrawn_entirely() -> None:

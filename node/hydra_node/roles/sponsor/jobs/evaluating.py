@@ -110,7 +110,9 @@ def _held_out_rows(session: Session, models: Sequence[int | Path]) -> tuple[str,
     """Return the CID of the last job's dataset, and the indices of the rows that the job has not trained on."""
     last = models[-1]
     if isinstance(last, int) and all(isinstance(each, int) for each in models):
-        validation = records.load_own_job(session.config.home, opening_event(session.reader.history, last).terms.spec_hash)
+        validation = records.load_own_job(
+            session.config.home, opening_event(session.reader.history, last).terms.spec_hash
+        )
         if validation and validation.dataset and validation.rows:
             return validation.dataset, validation.rows
     name = f"job {last}" if isinstance(last, int) else last
