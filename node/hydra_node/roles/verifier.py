@@ -3,7 +3,6 @@
 import asyncio
 import time
 from dataclasses import dataclass
-from datetime import timedelta
 from functools import partial
 
 import joblib
@@ -46,25 +45,13 @@ class _ProgressLines:
     listener: Listener
     done: int
     stop: int
-    first_line_at: float | None = None
-    done_at_first_line: int = 0
     next_line_at: float = 0.0
 
     def add(self, steps: int) -> None:
         self.done += steps
-        now = time.monotonic()
-        if now < self.next_line_at:
-            return
-        text = f"replayed {self.done:,} of {self.stop:,} steps"
-        if self.first_line_at is None:  # the speed is measured from here, without the start of the workers
-            self.first_line_at = now
-            self.done_at_first_line = self.done
-        elif self.done > self.done_at_first_line:
-            step_seconds = (now - self.first_line_at) / (self.done - self.done_at_first_line)
-            left = round(step_seconds * (self.stop - self.done))
-            text += f"; about {timedelta(seconds=left)} left"
-        self.next_line_at = now + PROGRESS_SECONDS
-        self.listener(Notice(text, Topic.REPLAYING))
+        if time.monotonic() >= self.next_line_at:
+            self.next_line_at = time.monotonic() + PROGRESS_SECONDS
+            self.listener(Notice(f"replayed {self.done:,} of {self.stop:,} steps", Topic.REPLAYING))
 
 
 @dataclass(frozen=True)

@@ -436,17 +436,6 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
     assert "50 HYDRA refunded" in hydra("job", "cancel", number, "--yes").stdout
 
 
-def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_path: Path) -> None:
-    dataset = stored_digits(home / "nodes" / "me", scale=1)
-    created = hydra("job", "create", "--model=cnn", "--data", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
-    assert created.returncode == 0 and hydra("volunteer", "stop").returncode == 0, created.stderr
-    warning, output = created.stdout.partition("scaled ")[2].split("\n", 1)
-    assert "pixels range from 0 to 16, but the model expects 0 to 1" in warning and "--scale" in warning
-    assert "is open" in output
-    asked = hydra("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA")
-    assert "pixels range from 0 to 16" in asked.stdout.partition("escrow")[0] and "--scale" in asked.stdout
-
-
 # --- folders, keystores, keys ---------------------------------------------------------------------------------------
 
 

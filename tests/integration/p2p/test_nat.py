@@ -155,7 +155,7 @@ def test_stranger_cannot_direct_a_peer_into_its_own_network() -> None:
         (Public(), 0, "directly at 11.0.1.2 port"),
         (Home(upnp=True), 0, "which the router opened with UPnP"),
         (Home(), 1e6, "by hole punching"),
-        (SYMMETRIC, 1e6, "symmetric NAT"),
+        (SYMMETRIC, 1e6, "through the relay"),
         (Home(udp=False), 1e6, "UDP is blocked"),
         (Home(), 0, "not at all"),
     ],

@@ -20,7 +20,6 @@ from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns, nonblank_items
 from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, parse_wants
-from hydra_node.roles.contributor.workflow import warn_of_languages
 from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
 from hydra_node.roles.sponsor.campaigns.reference import note_duplicates, note_unchecked
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
@@ -181,18 +180,6 @@ def test_a_class_with_one_example_is_reported(tmp_path: Path, last: str) -> None
     note_unchecked(notes.append, campaign.view, campaign.reference, ())
     warnings = [note for note in notes if note.startswith("WARNING")]
     assert ["brich" in each for each in warnings] == ([True] if last == "brich" else [])
-
-
-@pytest.mark.parametrize("is_declared", [False, True])
-def test_contributors_are_warned_of_an_undeclared_language(tmp_path: Path, is_declared: bool) -> None:
-    english = [{"text": f"The train that should have left this morning is {n} minutes late"} for n in range(40)]
-    german = [{"text": "Der Zug, der heute Morgen abfahren sollte, hat schon wieder eine Stunde Verspätung"}]
-    files = write_lines(tmp_path / "a.jsonl", english), write_lines(tmp_path / "b.jsonl", german + english[:2])
-    languages = ("en", "de") if is_declared else ("en",)
-    campaign = campaign_of(files[0])
-    notes: list[str] = []
-    warn_of_languages(notes.append, "b.jsonl", campaign.view, campaign.read(files[1]), languages)
-    assert ("1 of the 3 texts in b.jsonl seem to be in another language, such as de" in "".join(notes)) != is_declared
 
 
 def test_only_fitting_answers_to_posted_prompts_are_accepted(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import random
 import socket
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from hydra_node.p2p.address import ANY_IPV4, Endpoint, PeerAddress, is_public
@@ -71,15 +71,3 @@ async def ipv6_hole() -> AsyncIterator[Hole]:
     with tcp.shared_socket(Endpoint(host, 0)) as reserved:
         local = Endpoint(host, reserved.getsockname()[1])
         yield Hole(local, local)
-
-
-async def seems_symmetric(observers: Sequence[PeerAddress]) -> bool:
-    """Return whether two IPv4 observers see different ports or, if there is only one, whether it sees a changed port.
-
-    Raises PeerError or OSError.
-    """
-    async with ipv4_hole(observers[0]) as hole:
-        if len(observers) == 1:
-            return not hole.keeps_port
-        async with probing(observers[1].endpoint, observers[1].peer_id, source=hole.local) as second:
-            return second.observed != hole.external

@@ -72,14 +72,6 @@ def identify(texts: Sequence[str], candidates: Sequence[str]) -> NDArray[np.obje
     return codes[np.where(is_near_the_winner, among_candidates.argmax(axis=1), 0)]
 
 
-def find_foreign_languages(texts: Sequence[str], accepted: Sequence[str]) -> list[str]:
-    """Return the language of each text that is clearly in none of the `accepted` ones. No score depends on this."""
-    likelihoods = _log_likelihoods(texts)
-    explained = likelihoods[:, np.isin(_codes(), [*accepted, NO_LANGUAGE])].max(axis=1)
-    unexplained = likelihoods[likelihoods.max(axis=1) > explained + _CLEAR_LEAD]
-    return [_codes()[column] for column in unexplained.argmax(axis=1)]
-
-
 def _log_likelihoods(texts: Sequence[str]) -> NDArray[np.int64]:
     """Return how well each of `_codes` explains each text, (n, languages)."""
     from py3langid.langid import visit_counts

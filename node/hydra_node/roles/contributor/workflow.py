@@ -1,10 +1,9 @@
 """A contributor's path from its data to its pay: read and check the data, ask for consent, and run a `Submitter`."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from statistics import mode
 
 from hydra_node.chain.contracts.actions import max_submission_fee, submission_fee
 from hydra_node.chain.contracts.client import ChainClient
@@ -18,7 +17,6 @@ from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Scored
 from hydra_node.protocol.access import describe_readers
-from hydra_node.protocol.campaigns.languages import find_foreign_languages
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.row_view import RowView
@@ -56,7 +54,6 @@ def submit(
             prompts = await asyncio.to_thread(download_prompts, host.ipfs, policy) if policy.prompts else None
             found = await asyncio.to_thread(read_items, table, policy.view, prompts)
             prepared = await asyncio.to_thread(prepare_items, policy, found, table.name)
-            await asyncio.to_thread(warn_of_languages, session.note, table.name, policy.view, found, policy.languages)
             return policy, prepared, await submitter.is_committed(prepared)
 
     async def contribute(report: Listener) -> int:
@@ -160,20 +157,6 @@ def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items:
         f"Submit {pluralize(items, 'item')} under {policy.license} to '{policy.title}'{price}? "
         f"{describe_readers(client)} You agree: {policy.consent}"
     )
-
-
-def warn_of_languages(
-    note: Callable[[str], None], name: str, view: RowView, found: Sequence[Item], accepted: Sequence[str]
-) -> None:
-    """Warn a contributor of texts in other languages than a campaign's. Transcripts are not checked."""
-    if not accepted or view.modality != "text":
-        return
-    others = find_foreign_languages([view.text(item) for item in found], accepted)
-    if others:
-        note(
-            f"WARNING: {len(others):,} of the {len(found):,} texts in {name} seem to be in another language, such as "
-            f"{mode(others)}. The campaign accepts only {', '.join(accepted)}, so they will probably be rejected"
-        )
 
 
 async def resume(session: Session, report: Listener, campaign: int, number: int) -> Scored:

@@ -27,7 +27,6 @@ from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.errors import PeerError, PeerUnreachableError
 from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.nat.hole_punching import seems_symmetric
 from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.protocol.jobs import peer_discovery
@@ -310,16 +309,11 @@ async def _check_reachable(node: PeerNode, peers: list[PeerAddress]) -> Finding:
 
     obstacle = reachability.obstacle()
     remedy = f"forward port {node.address.port} (TCP and UDP) in each router and firewall, and keep it with --listen"
-    ipv4_observers = [report.at for report in reachability.reports if not report.at.endpoint.is_ipv6]
     try:
         relay = await _working_relay(node)
-        symmetric = bool(ipv4_observers) and await seems_symmetric(ipv4_observers)
     except (PeerError, OSError) as error:
         problem = f"{obstacle}, and {error}; {remedy}, or add a peer that relays with --bootstrap"
         return Finding("reachable", "not at all", problem)
-    if symmetric:
-        cause = f"{obstacle}, and the router seems to be a symmetric NAT, which defeats hole punching over IPv4"
-        return Finding("reachable", f"through the relay {relay}; {cause}; to be reached directly, {remedy}")
     return Finding("reachable", f"by hole punching, or else through the relay {relay}; {obstacle}")
 
 

@@ -7,7 +7,6 @@ whether they can train now.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.projection import staked_wallets, validator_weights
@@ -55,39 +54,22 @@ class Supply:
     devnet_trainers: int | None = None
 
 
-class Shortage(Enum):
-    """A reason why a job or campaign may never start."""
-
-    NO_VALIDATOR = auto()
-    VALIDATOR_STOPPED = auto()
-    TOO_FEW_TRAINERS = auto()
-
-
-def find_shortages(demand: Demand, supply: Supply) -> list[Shortage]:
-    """Return what a job or campaign lacks in order to start."""
-    shortages = []
-    if not supply.validators:
-        shortages.append(Shortage.NO_VALIDATOR)
-    elif supply.validators & supply.stopped:  # it is still drawn, so other validators may lack a quorum
-        shortages.append(Shortage.VALIDATOR_STOPPED)
-    if _count_trainers(demand, supply) < demand.trainers:
-        shortages.append(Shortage.TOO_FEW_TRAINERS)
-    return shortages
-
-
-def explain(shortage: Shortage, demand: Demand, supply: Supply, currency: Currency) -> str:
-    """Return a line that describes a shortage and its remedy."""
+def describe_shortages(demand: Demand, supply: Supply, currency: Currency) -> list[str]:
+    """Return a line with a remedy for each reason why a job or campaign may never start."""
     is_own_devnet = supply.devnet_trainers is not None
     can_devnet_train = not demand.named and demand.stake <= workers.STAKE and demand.trainers <= workers.MAX_TRAINERS
     # One command serves every shortage, and stops none of the trainers that the devnet already has.
     trainers = max(supply.devnet_trainers or 0, demand.trainers if can_devnet_train else 0)
     start_workers = f"run: hydra-node devnet up --trainers {trainers}"
 
-    if shortage is Shortage.VALIDATOR_STOPPED:
-        return f"the devnet's validator is not running; {start_workers}"
-    if shortage is Shortage.NO_VALIDATOR:
+    shortages = []
+    if not supply.validators:
         remedy = start_workers if is_own_devnet else "ask its operator for one, or see: hydra-validator run --help"
-        return f"this network has no validator; {remedy}"
+        shortages.append(f"this network has no validator; {remedy}")
+    elif supply.validators & supply.stopped:  # it is still drawn, so other validators may lack a quorum
+        shortages.append(f"the devnet's validator is not running; {start_workers}")
+    if _count_trainers(demand, supply) >= demand.trainers:
+        return shortages
 
     needed = pluralize(demand.trainers, "named trainer" if demand.named else "trainer")
     stake = currency.format(demand.stake, "up")
@@ -98,7 +80,7 @@ def explain(shortage: Shortage, demand: Demand, supply: Supply, currency: Curren
         remedy = f"the devnet's trainers stake {currency.format(workers.STAKE)}, so lower --min-stake or --reward"
     else:
         remedy = f'others may yet stake and join, with: hydra-node volunteer start --stake "{stake}"'
-    return f"{problem}; {remedy}"
+    return [*shortages, f"{problem}; {remedy}"]
 
 
 def warn_if_unserved(session: Session, offer: Offer, demand: Demand) -> None:
@@ -107,19 +89,18 @@ def warn_if_unserved(session: Session, offer: Offer, demand: Demand) -> None:
         _warn_of_absent_computers(session, demand)
         return
     supply = _read_supply(session, demand)
-    shortages = find_shortages(demand, supply)
-    if not shortages:
-        return
     chain = session.reader
     currency = chain.currency
+    shortages = describe_shortages(demand, supply, currency)
+    if not shortages:
+        return
     loss = f"the opening fee of {currency.format(chain.escrow.opening_fee(offer.reward), 'up')}"
-    if Shortage.TOO_FEW_TRAINERS in shortages:  # the contract pays a committee for the time that it has waited
+    if (
+        _count_trainers(demand, supply) < demand.trainers
+    ):  # the contract pays a committee for the time that it has waited
         loss += f" and up to {currency.format(offer.validator_fee // 2, 'up')} for waiting validators"
-    lines = [
-        f"warning: the work may never start. You would lose {loss}; the rest is locked until you cancel or it expires",
-        *(f"  {explain(shortage, demand, supply, currency)}" for shortage in shortages),
-    ]
-    session.report(Notice("\n".join(lines), Topic.UNSERVED))
+    risk = f"the work may never start. You would lose {loss}; the rest is locked until you cancel or it expires"
+    session.report(Notice("\n  ".join([f"warning: {risk}", *shortages]), Topic.UNSERVED))
 
 
 def _warn_of_absent_computers(session: Session, demand: Demand) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.devnet.workers import MAX_TRAINERS, STAKE
-from hydra_node.roles.sponsor.availability import NO_TRAINERS, Demand, Shortage, Supply, explain, find_shortages
+from hydra_node.roles.sponsor.availability import NO_TRAINERS, Demand, Supply, describe_shortages
 
 JOB = Demand(trainers=2, stake=100 * HYDRA_TOKEN.unit)
 EMPTY = Supply(validators=frozenset(), trainers=frozenset())
@@ -17,17 +17,18 @@ DEVNET = Supply(validators=frozenset("v"), trainers=frozenset("abc"), devnet_tra
     ("demand", "supply", "expected"),
     [
         (JOB, DEVNET, []),
-        (JOB, EMPTY, [Shortage.NO_VALIDATOR, Shortage.TOO_FEW_TRAINERS]),
-        (NO_TRAINERS, EMPTY, [Shortage.NO_VALIDATOR]),
+        (JOB, EMPTY, ["no validator", "but found"]),
+        (NO_TRAINERS, EMPTY, ["no validator"]),
         (JOB, replace(DEVNET, stopped=frozenset("a")), []),
-        (JOB, replace(DEVNET, stopped=frozenset("ab")), [Shortage.TOO_FEW_TRAINERS]),
-        (JOB, replace(DEVNET, validators=frozenset("vw"), stopped=frozenset("v")), [Shortage.VALIDATOR_STOPPED]),
+        (JOB, replace(DEVNET, stopped=frozenset("ab")), ["but found"]),
+        (JOB, replace(DEVNET, validators=frozenset("vw"), stopped=frozenset("v")), ["is not running"]),
         (replace(JOB, named=["a", "b", "x"]), DEVNET, []),
-        (replace(JOB, named=["a", "x"]), DEVNET, [Shortage.TOO_FEW_TRAINERS]),
+        (replace(JOB, named=["a", "x"]), DEVNET, ["but found"]),
     ],
 )
-def test_only_those_who_can_serve_are_counted(demand: Demand, supply: Supply, expected: list[Shortage]) -> None:
-    assert find_shortages(demand, supply) == expected
+def test_only_those_who_can_serve_are_counted(demand: Demand, supply: Supply, expected: list[str]) -> None:
+    lines = describe_shortages(demand, supply, HYDRA_TOKEN)
+    assert all(words in line for words, line in zip(expected, lines, strict=True))
 
 
 @pytest.mark.parametrize(
@@ -44,5 +45,5 @@ def test_only_those_who_can_serve_are_counted(demand: Demand, supply: Supply, ex
     ],
 )
 def test_the_remedy_fits_the_network(demand: Demand, supply: Supply, remedy: str) -> None:
-    lines = [explain(shortage, demand, supply, HYDRA_TOKEN) for shortage in find_shortages(demand, supply)]
+    lines = describe_shortages(demand, supply, HYDRA_TOKEN)
     assert lines and all(line.endswith(remedy) for line in lines)

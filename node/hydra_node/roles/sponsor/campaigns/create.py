@@ -5,8 +5,6 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-import numpy as np
-
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
@@ -245,11 +243,8 @@ def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence
     reference.note_duplicates(session.note, policy.view, examples)
     reference.check_size(session.note, policy.view, examples, has_prompts=has_prompts)
     reference.note_wants(session.note, policy.view, policy.wants, examples)
-    reference.note_blind_spots(session.note, policy.view, has_prompts=has_prompts, has_reference=bool(examples))
-    first, *others = policy.view.content_columns
-    if first.kind == "array" and not others:
-        arrays = np.array([policy.view.cells(item)[first.name] for item in examples[:256]])
-        reference.warn_of_pixel_scale(session.report, arrays / first.scale)
+    blind_spots = reference.BLIND_SPOTS[policy.view.modality]
+    session.note(f"review the dataset before you use it, because validators cannot tell {blind_spots}")
 
 
 def seconds_until_pay(client: ChainClient, offer: Offer) -> int:

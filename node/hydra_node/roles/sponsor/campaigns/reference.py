@@ -3,14 +3,10 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
-from numpy.typing import NDArray
-
-from hydra_node.datasets.columns import abbreviate, with_role
+from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import no_effect
 from hydra_node.datasets.items import Item
-from hydra_node.events import Listener, Notice
 from hydra_node.models.options import Note
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct_items
 from hydra_node.protocol.campaigns.languages import check_codes
@@ -30,17 +26,13 @@ from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.system.terminal import pluralize
 
-_BLIND_SPOTS = {
-    "tabular": (
-        "whether a plausible row is true, or really comes from the group that it names",
-        "whether a new category exists, or an unusual number is possible",
-        "two people with equal rows from a copy: both stay if your reference has such repeats, but one is paid",
-        "a submission of only one rare label from one with wrong labels, so they may reject it unless invited",
-    ),
-    "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
-    "image": ("whether a photo is the contributor's own, or was generated",),
-    "audio": ("whose voice a recording holds, or whether it was generated", "speech from music or another language"),
+BLIND_SPOTS = {
+    "tabular": "whether a plausible row is true, or really comes from the group that it names",
+    "text": "whether a text or its label is true, or whether a language model wrote it",
+    "image": "whether a photo is the contributor's own or was generated, or whether an unusual one has the right label",
+    "audio": "whose voice a recording holds, whether it was generated, or whether it is in the right language",
 }
+"""The main things that validators cannot tell about an item, for each kind of data."""
 _COMMON_CLASS = 10
 """Beside a class with so many examples, one with a single example is probably a typing error."""
 
@@ -142,25 +134,6 @@ def _note_transcripts(note: Note, checked: Sequence[str]) -> None:
     note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
 
 
-def note_blind_spots(note: Note, view: RowView, *, has_prompts: bool, has_reference: bool) -> None:
-    """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
-    spots = list(_BLIND_SPOTS[view.modality])
-    if view.classes > 1:
-        spots.append("whether labels are right where the reference has nothing similar, or where classes overlap")
-        spots.append("a label that somebody checked from a good guess")
-    if with_role(view.columns, "unused"):
-        spots.append("whether an item comes from the group that it names")
-    if any(column.kind == "messages" or column.role == "system" for column in view.columns):
-        spots.append("what a system prompt says: an item with one that the reference lacks is accepted unchecked")
-    if has_prompts and has_reference:  # without a reference, people only read aloud
-        spots.append("a label or a written answer from a copy of somebody else's, so strangers' items are unchecked")
-    if has_reference:
-        spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
-    note("review the dataset before you use it, because validators cannot tell:")
-    for spot in spots:
-        note(f"  - {spot}")
-
-
 def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> None:
     """Report repeated items of a reference set, from which scoring learns only how often items recur."""
     count = len(distinct_items(view, reference))
@@ -197,14 +170,3 @@ def note_wants(note: Note, view: RowView, wants: Sequence[WantedGroup], referenc
             note(f"  WARNING: {abuse}, and you would pay them extra")
         else:
             note(f"  counted, but not paid extra: {abuse}; to pay anyway, append a rate such as +20%")
-
-
-def warn_of_pixel_scale(report: Listener, features: NDArray[Any]) -> None:
-    """Suggest `--scale` for images of shape (n, ...) that were never scaled to [0, 1], or were scaled twice."""
-    if features.ndim < 3 or features.min() < 0:  # not images, or standardized ones
-        return
-    brightest = float(features.max())
-    if not 0.1 <= brightest <= 1:
-        problem = f"scaled pixels range from 0 to {brightest:g}, but the model expects 0 to 1"
-        remedy = "import the data with --scale, set to the maximum pixel value"
-        report(Notice(f"{problem}: {remedy}"))

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 import msgspec
 
-from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import profiler, tab_memory
 from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs, Program
@@ -60,7 +59,6 @@ class JobPlan(NamedTuple):
         train: Number of training samples.
         validation: The held-out rows, and the baseline with which the trained model will be compared on them.
         micro_batch: The most samples that a trainer computes at once.
-        examples: A few training samples.
         samples_per_s: Throughput of one core of this machine.
         worst_step_seconds: The time that this core needs for the costliest step that the program allows.
         input_bytes: Size of the program and the dataset.
@@ -79,7 +77,6 @@ class JobPlan(NamedTuple):
     train: int
     validation: Validation
     micro_batch: int
-    examples: Samples
     samples_per_s: float
     worst_step_seconds: float
     input_bytes: int
@@ -208,7 +205,6 @@ def plan(
             train=len(samples) - len(validation),
             validation=msgspec.structs.replace(prepared, samples=len(validation)),
             micro_batch=program.manifest.micro_batch,
-            examples=train.draw_first(spec, 32),
             samples_per_s=speed,
             worst_step_seconds=profiler.worst_step_seconds(model, train),
             input_bytes=input_bytes(ipfs, spec),

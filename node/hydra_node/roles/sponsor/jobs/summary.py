@@ -22,7 +22,6 @@ from hydra_node.protocol.jobs.certification_timing import describe_best_effort
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import ResourceEstimate, estimate, fully_seated
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
-from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.price import Quote
@@ -128,8 +127,6 @@ def _show(
         report(Notice(f"warning: {risk}"))
     for warning in plan.check.warnings():
         report(warning)
-    if not plan.spec.provenance.model and "input" in plan.examples.tensors:
-        warn_of_pixel_scale(report, plan.examples.tensors["input"])
     return event
 
 
