@@ -7,10 +7,9 @@ from typing import Any
 
 import msgspec
 
-from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
-from hydra_node.daemon.earnings import Earning, earnings_of
+from hydra_node.daemon.earnings import earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
 from hydra_node.dashboard.tasks import TaskStatus
@@ -21,12 +20,11 @@ from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Plan
 from hydra_node.models.exported.script import placeholders_of
 from hydra_node.models.recipe import RECIPE_FILE, NetworkRecipe
-from hydra_node.protocol.campaigns.budget_queue import intake_of, reveal_deadline
+from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
-from hydra_node.roles.contributor.status import submission_status
 from hydra_node.roles.participant.computers import Computer
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.roles.sponsor.job_choices import quick_and_overnight
@@ -34,7 +32,6 @@ from hydra_node.roles.sponsor.jobs.records import load_record
 
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
-MAX_SUBMISSIONS = 200
 MAX_GROUPS = 100
 _TRAINER_FIELDS = ("wallet", "state", "detail", "limits", "disk_limit", "messages")
 
@@ -69,8 +66,6 @@ def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
 def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
     """Return what this machine's trainers are doing, and what its wallets have earned by training."""
     earnings = earnings_of(view.history, view.wallets, status.trainers)
-    # The history may have grown since the view was made.
-    shown = [each for each in earnings[:MAX_JOBS] if each.job in view.projection.jobs]
     return {
         "paused": status.paused,
         "starts_at_login": status.starts_at_login,
@@ -78,7 +73,6 @@ def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
         "paid_wei": str(sum(each.paid_wei for each in earnings)),
         "pending_wei": str(sum(each.pending_wei for each in earnings)),
         "job_count": len(earnings),
-        "jobs": [_status(view, each.job) | _earning(each) for each in shown],
     }
 
 
@@ -103,10 +97,6 @@ def choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[di
         return []
     plan = msgspec.convert(status.result["plan"], Plan)
     return [each._asdict() for each in quick_and_overnight(plan, computers)]
-
-
-def _earning(earning: Earning) -> dict[str, Any]:
-    return {"wallet": earning.wallet, "paid_wei": str(earning.paid_wei), "pending_wei": str(earning.pending_wei)}
 
 
 def _status(view: ChainView, number: int) -> dict[str, Any]:
@@ -138,7 +128,7 @@ def _campaign_row(view: ChainView, number: int) -> dict[str, Any]:
     job = view.projection.jobs[number]
     return {
         "title": policy and policy.title,
-        "count": len(_submission_ids(view, number)),
+        "count": sum(each.job_id == number for each in view.projection.submissions.values()),
         "items": intake_of(view.history, number).items,
         "items_wanted": policy and policy.wanted_items(job.reward - job.validator_fee),
     }
@@ -165,33 +155,10 @@ def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
     scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
     counts = scores.groups if scores else ()
     groups = campaign_coverage(policy, counts) if policy else []
-    listed = [] if view.is_hosted else _submission_ids(view, number)[:MAX_SUBMISSIONS]  # a host lists people instead
-    rows = {key: _submission(view, key) for key in listed}
-    if scores:
-        for entry in scores.submissions:
-            verdict = {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}
-            rows.get(entry.id, {}).update(verdict)
     return {
         "can_review": bool(result if job.ended_at else job.started_at) and job.sponsor in view.wallets,
         "contributions": _contributions(view, number),
         "has_wants": bool(policy and policy.wants),
         "awarded_wei": str(result.total if result else 0),
         "groups": [group._asdict() for group in groups[:MAX_GROUPS]],
-        "submissions": list(rows.values()),
-    }
-
-
-def _submission_ids(view: ChainView, number: int) -> list[int]:
-    return [key for key, submission in view.projection.submissions.items() if submission.job_id == number]
-
-
-def _submission(view: ChainView, key: int) -> dict[str, Any]:
-    submission = view.projection.submissions[key]
-    commit = view.history.latest(Committed, submission_id=key)
-    is_late = commit is not None and view.now >= reveal_deadline(view.history, commit)
-    return {
-        "contributor": view.name(submission.contributor),
-        "account": submission.contributor,
-        "state": submission_status(view.projection, key, is_late=is_late),
-        "items": submission.item_count,
     }

@@ -10,12 +10,12 @@ import msgspec
 from aiohttp import web
 
 from hydra_node.datasets.campaign_manifest import correctable_columns
-from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.campaigns.review import display
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ItemVerdict, ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, Screen, unscreened
 from hydra_node.roles.sponsor.campaigns.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
+from hydra_node.web.server import json_response, parse_query, read_json
 
 
 class _Action(StrEnum):
@@ -58,19 +58,13 @@ class ReviewDesk:
 
     async def _show(self, request: web.Request) -> web.StreamResponse:
         delivery = await asyncio.to_thread(self._authorize, request)
-        try:
-            selection = msgspec.convert(dict(request.query), _Selection, strict=False)
-        except msgspec.ValidationError as error:
-            raise HydraError(f"invalid selection: {error}") from None
+        selection = parse_query(request, _Selection)
         page = await asyncio.to_thread(self._page, delivery, selection)
-        return web.Response(body=msgspec.json.encode(page), content_type="application/json")
+        return json_response(page)
 
     async def _change(self, request: web.Request) -> web.StreamResponse:
         review = Review(await asyncio.to_thread(self._authorize, request), self.ledger)
-        try:
-            change = msgspec.json.decode(await request.read(), type=_Change)
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise HydraError(f"invalid decision: {error}") from None
+        change = await read_json(request, _Change)
         await asyncio.to_thread(_apply, review, change)
         await asyncio.to_thread(self.on_change, int(request.match_info["job"]))
         return web.json_response({})

@@ -11,13 +11,12 @@ import hmac
 from pathlib import Path
 from typing import Any
 
-import msgspec
 from aiohttp import BodyPartReader, hdrs, web
 from aiohttp.typedefs import Handler
 
 from hydra_node.client.client import Client
 from hydra_node.dashboard import commands, pages, uploads
-from hydra_node.dashboard.actions import AnyAction
+from hydra_node.dashboard.actions import AnyAction, PageAction
 from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner
@@ -25,7 +24,7 @@ from hydra_node.dashboard.view import Watcher
 from hydra_node.errors import HydraError
 from hydra_node.hosting.network import HostedNetwork
 from hydra_node.system import filesystem
-from hydra_node.web.server import WebServer
+from hydra_node.web.server import WebServer, json_response, parse_json
 
 _STATIC = Path(__file__).parent / "static"
 _PATHS_WITHOUT_KEY = ("/static/", "/downloads/")
@@ -77,7 +76,7 @@ class Dashboard(WebServer):
     # What the page shows
 
     async def _page(self, request: web.Request) -> web.StreamResponse:
-        return _json(await asyncio.to_thread(self._render, request.path, request.match_info.get("job", "")))
+        return json_response(await asyncio.to_thread(self._render, request.path, request.match_info.get("job", "")))
 
     def _render(self, path: str, job: str) -> dict[str, Any]:
         # The tasks come first. One that has opened a job is then never seen before the chain has that job.
@@ -100,14 +99,14 @@ class Dashboard(WebServer):
             return group | {"choices": pages.choices(status, group["computers"])}
 
         async with self._client_in_use:
-            return _json(await asyncio.to_thread(describe))
+            return json_response(await asyncio.to_thread(describe))
 
     # What the page does
 
     async def _command(self, request: web.Request) -> web.StreamResponse:
-        command = _decode(await request.read(), commands.PageCommand)
+        command = parse_json(await request.read(), commands.PageCommand, strict=False)
         async with self._client_in_use:
-            return _json(await asyncio.to_thread(commands.run, command, self._client, self._network))
+            return json_response(await asyncio.to_thread(commands.run, command, self._client, self._network))
 
     async def _start_task(self, request: web.Request) -> web.StreamResponse:
         """Take a multipart form whose first part is an action as JSON, and whose other parts are its files."""
@@ -115,18 +114,19 @@ class Dashboard(WebServer):
             raise HydraError("the request is not a form of a known size")
         form = await request.multipart()
         first = await form.next()
-        action = _decode(await first.read() if isinstance(first, BodyPartReader) else b"", AnyAction)
+        fields = await first.read() if isinstance(first, BodyPartReader) else b""
+        action: PageAction = parse_json(fields, AnyAction, strict=False)  # type: ignore[arg-type]  # a union
         if action.needs_host and self._client.session.host_key is None:
             raise HydraError("the dashboard spends nothing on a public chain", remedy="use the command line")
         with filesystem.scratch_folder(".upload-", self._runner.folder) as scratch:
             files = filesystem.private_directory(scratch.resolve() / "files")
             count = await uploads.receive(form, request.content_length, files)
             self._runner.start(action, files if count else None)
-        return _json({})
+        return json_response({})
 
     async def _delete_task(self, request: web.Request) -> web.StreamResponse:
         await asyncio.to_thread(self._runner.delete, self._named_task(request))
-        return _json({})
+        return json_response({})
 
     def _named_task(self, request: web.Request) -> SavedTask:
         found = self._runner.tasks().get(request.match_info["task"])  # so that no path is built from the request
@@ -154,15 +154,3 @@ class Dashboard(WebServer):
         if path is None:
             raise web.HTTPNotFound(text="This download is out of date. Start it again from the page.")
         return web.FileResponse(path, headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{path.name}"'})
-
-
-def _json(data: object) -> web.StreamResponse:
-    return web.Response(body=msgspec.json.encode(data), content_type="application/json")
-
-
-def _decode(body: bytes | bytearray, kind: Any) -> Any:
-    """Return JSON as a `kind`. A form sends its numbers as texts. Raises HydraError."""
-    try:
-        return msgspec.json.decode(body, type=kind, strict=False)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise HydraError(f"invalid request: {error}") from None

@@ -1,6 +1,5 @@
 """A training job's row in the overview, and its progress, curves and audits."""
 
-import math
 from collections import Counter
 from collections.abc import Sequence
 from itertools import pairwise
@@ -32,27 +31,23 @@ from hydra_node.web.cache import CachedDocument
 MAX_TRAINERS = 200
 MAX_SCORED_JOBS = 50
 MAX_FALSE_STEPS = 20
-PAGE_SEGMENTS, ROW_SEGMENTS = 32, 4
-"""Bound the segments that are read for a job's page, and for its row in the overview."""
-ROW_POINTS = 40
+MAX_SEGMENTS = 32
+"""The most files of certified steps that are fetched to draw a job's training loss, besides the latest one."""
 _PACE_SEGMENTS = 10  # from which the end of training is extrapolated
 _NO_RESULT = SettlementDocument([])
 
 
 def row(view: ChainView, number: int) -> dict[str, Any]:
-    """Return a job's title, progress, spend and a coarse version of its curves."""
+    """Return a job's title, progress, spend and validation score."""
     spec = _spec(view, number)
     head = certified_head_of(view.history, number)
-    loaded = _final_document(view, number)
-    final = loaded.value or _NO_RESULT
-    unsettled = [each for each in head.certifications if each.first_step >= final.steps]
-    if not loaded.value and not loaded.error:
-        unsettled = []  # until the result has arrived, it is unknown which segments are needed
-    sampled = _sample_metrics(view, unsettled, ROW_SEGMENTS)
-    curve = view.run_of(number).curve()
-    curves = _curves(curve, final, sampled, view.projection.trainings[number].steps)
-    thinned = {name: _thinned(points) for name, points in curves.items()}
-    return _headline(view, number, spec, head) | {"curves": thinned, "validation": _validation(curve)}
+    return {
+        "title": spec and job_title(spec),
+        "description": spec and describe_model(spec),
+        "progress": _progress(view, number, head),
+        "spent_wei": str(_spent(view, number, spec, head)),
+        "validation": _validation(view.run_of(number).curve()),
+    }
 
 
 def scored_jobs(view: ChainView) -> list[dict[str, Any]]:
@@ -81,18 +76,19 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
     """Return the sections of a training job's page."""
     terms = view.projection.trainings[number]
     spec = _spec(view, number)
-    loaded = _final_document(view, number)
+    result = view.projection.rewards.get(number)
+    loaded = _document(view, number, result) if result else CachedDocument(_NO_RESULT)
     final = audited = loaded.value or _NO_RESULT
     current = view.projection.rounds.get(number)
     if current and current.appeal_end:
         proposed = view.history.find(events.ResultProposed, job_id=number)[-1].result
         audited = _document(view, number, proposed).value or final
     head = certified_head_of(view.history, number)
-    sampled = _sample_metrics(view, head.certifications, PAGE_SEGMENTS)
+    sampled = _sample_metrics(view, head.certifications)
     curve = view.run_of(number).curve()
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
     return {
-        **_headline(view, number, spec, head),
+        **row(view, number),
         "curves": _curves(curve, final, sampled, terms.steps),
         "audits": {
             "final": audited is final,
@@ -104,19 +100,9 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
             "trainers": _trainers(view, number, head, audited),
         },
         "model": final.model[:128],
-        "validation": _validation(curve),
         "assessment": _assessment(view, curve),
         "outcome": describe_outcome(best_outcome or view.outcome_of(final.model)),
         "holds_out_data": spec and spec.validation_split > 0,
-    }
-
-
-def _headline(view: ChainView, number: int, spec: TrainingSpec | None, head: CertifiedHead) -> dict[str, Any]:
-    return {
-        "title": spec and job_title(spec),
-        "description": spec and describe_model(spec),
-        "progress": _progress(view, number, head),
-        "spent_wei": str(_spent(view, number, spec, head)),
     }
 
 
@@ -141,11 +127,6 @@ def _spec(view: ChainView, number: int) -> TrainingSpec | None:
 
 def _read_spec(ipfs: IpfsClient, cid: str, digest: bytes) -> TrainingSpec:
     return parse_published(ipfs.cat(Cid.parse(cid), MAX_SPEC_BYTES, timeout=FETCH_TIMEOUT), digest)
-
-
-def _final_document(view: ChainView, number: int) -> CachedDocument[SettlementDocument]:
-    result = view.projection.rewards.get(number)
-    return _document(view, number, result) if result else CachedDocument(_NO_RESULT)
 
 
 def _document(view: ChainView, number: int, result: Result) -> CachedDocument[SettlementDocument]:
@@ -178,10 +159,10 @@ def _progress(view: ChainView, number: int, head: CertifiedHead) -> dict[str, An
     return progress | {"end_at": end_at, "stalled_at": stalled_at}
 
 
-def _sample_metrics(view: ChainView, certifications: Sequence[Certification], limit: int) -> list[StepMetrics]:
-    """Start fetching the last segment and up to `limit` others, spread evenly. Return the metrics that have arrived."""
+def _sample_metrics(view: ChainView, certifications: Sequence[Certification]) -> list[StepMetrics]:
+    """Start fetching the last segment and up to `MAX_SEGMENTS` others, and return the metrics that have arrived."""
     stride = 1
-    while len(certifications) > stride * limit:
+    while len(certifications) > stride * MAX_SEGMENTS:
         stride *= 2  # which keeps half of the cached choice
     chosen = [*certifications[:-1:stride], *certifications[-1:]]
     loaded = [view.load(_read_metrics, certification) for certification in chosen]
@@ -259,11 +240,6 @@ def _as_outcome(view: ChainView, assessment: Assessment) -> Outcome:
         overall=Slice("all", SliceKind.ALL, assessment.trained.rows, assessment.trained, assessment.change),
         slices=slices,
     )
-
-
-def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:
-    stride = max(1, math.ceil(len(points) / ROW_POINTS))
-    return points[:-1:stride] + points[-1:]
 
 
 def _trainers(view: ChainView, number: int, head: CertifiedHead, document: SettlementDocument) -> list[dict[str, Any]]:

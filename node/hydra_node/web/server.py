@@ -138,6 +138,11 @@ async def read_json(request: web.Request, kind: type[T]) -> T:
         raise web.HTTPBadRequest(text="The upload stalled. Try again.") from None
 
 
+def json_response(value: object) -> web.Response:
+    """Return a response with `value` as JSON. Unlike aiohttp's own, it also encodes dataclasses and msgspec structs."""
+    return web.Response(body=msgspec.json.encode(value), content_type="application/json")
+
+
 class _ShortReads(asyncio.BufferedProtocol):
     """Passes a connection's bytes to aiohttp in reads of at most `_READ_BYTES`, and all its other events unchanged.
 

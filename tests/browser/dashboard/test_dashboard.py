@@ -84,7 +84,7 @@ def test_see_a_scored_campaign(scene: Scene) -> None:
     page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
     page.locator("#campaigns").get_by_role("link", name=TITLE).click()
     expect(page.locator("#job-model tbody tr", has_text=" of ")).to_have_count(10, timeout=TIMEOUT_MS)  # the classes
-    expect(page.locator("#job-audits tr", has_text="visitor")).to_contain_text("HYDRA")
+    expect(page.locator("#job-summary")).to_contain_text("Submissions1Awarded")
     page.evaluate(AXE.read_text(encoding="utf-8"))
     for width in (360, 1200):
         page.set_viewport_size({"width": width, "height": 800})
@@ -139,4 +139,4 @@ def test_keyboard_navigation(scene: Scene) -> None:
     for _ in range(4):
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
-    expect(page.get_by_role("heading", name="Submissions", exact=True)).to_be_visible()
+    expect(page.locator("#job-summary").get_by_text("Submissions", exact=True)).to_be_visible()

@@ -132,7 +132,6 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     page.get_by_role("link", name="Overview").click()
     row = page.locator("#jobs tr", has_text=TITLE)
     expect(row).to_contain_text("100 of 100 steps", timeout=TIMEOUT_MS)
-    expect(row.get_by_role("img", name="Training loss")).to_be_visible(timeout=TIMEOUT_MS)
     assert accessibility_issues(page) == []
 
 

@@ -90,15 +90,15 @@ def test_a_titled_job_without_accuracy() -> None:
     for page in (pages.job_page(seen, 1), pages.overview(seen)["jobs"][0]):
         assert page["title"] == "House prices"
         assert (page["progress"]["certified"], page["progress"]["steps"]) == (4, 8)
-        assert page["curves"] == {
-            "loss": [(4, 0.5)],
-            "validation_loss": [(0, 0.75), (2, 0.25)],
-            "validation_accuracy": [],
-            "validation_rmse": [(0, 9), (2, 5)],
-        }
         best = page["validation"]
         assert (best["metric"], best["value"], best["step"], best["baseline"]["value"]) == ("rmse", 5, 2, 6)
         assert page["spent_wei"] == str(4 * 10 + 7)
+    assert pages.job_page(seen, 1)["curves"] == {
+        "loss": [(4, 0.5)],
+        "validation_loss": [(0, 0.75), (2, 0.25)],
+        "validation_accuracy": [],
+        "validation_rmse": [(0, 9), (2, 5)],
+    }
 
 
 @pytest.mark.timeout(60)

@@ -111,12 +111,6 @@ def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
     assert label.startswith(pages.overview(seen)["jobs"][0]["phase"])
 
 
-def test_a_submission_has_the_state_that_the_api_reports() -> None:
-    view = snapshot(now=200)
-    view.projection.submissions[7] = SubmissionSummary(1, ADA, SubmissionState.COMMITTED, 0)
-    assert pages.job_page(view, 1)["submissions"][0]["state"] == "missed"
-
-
 def test_other_sponsors_cannot_crowd_out_an_own_campaign(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "MAX_CAMPAIGNS", 1)
     opened = snapshot().history.find(JobOpened)[0]

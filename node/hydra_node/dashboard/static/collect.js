@@ -1,7 +1,7 @@
 // The Collect page, which opens a campaign, and the parts of a campaign's page on a hosted network.
 
 import { command, startTask } from "./api.js";
-import { at, h, nothing, panel, table, tile, update } from "./dom.js";
+import { at, bdi, buttonBar, h, nothing, panel, table, tile, update } from "./dom.js";
 import { count, duration, hours, size } from "./format.js";
 import { campaignList } from "./overview.js";
 import { button, progress, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
@@ -58,9 +58,7 @@ export function campaignActions({ number, is_open: isOpen, can_review: canReview
   const download = task?.state === "done" && task.download;
   const isUseful = canReview && items > 0;
   return [
-    h(
-      "p",
-      { class: "buttons" },
+    buttonBar(
       isUseful && [link(`#review/${number}?doubted=true`, "Review the data"), link(`#train/${number}`, "Train on it")],
       download &&
         link(download.url, `Download the dataset (${count(task.result.items)} items, ${size(download.size)})`),
@@ -88,14 +86,14 @@ export function contributionTables({ has_recordings: hasRecordings, people, grou
   ]);
   const allGroups = [...(classes.length > 1 ? classes : []), ...groups];
   const personColumns = [
-    ["Name", (each) => h("bdi", {}, each.name)],
+    ["Name", (each) => bdi(each.name)],
     ["Given", (each) => count(each.submitted), "number"],
     ["Kept", (each) => count(each.kept), "number"],
     hasRecordings && ["Speech kept", (each) => duration(each.kept_seconds), "number"],
     hasRecordings && ["Checked for others", (each) => count(each.votes), "number"],
   ];
   const groupColumns = [
-    ["Group", ([name]) => h("bdi", {}, name)],
+    ["Group", ([name]) => bdi(name)],
     ["Kept", ([, kept]) => count(kept), "number"],
     hasRecordings && ["Speech kept", ([, , seconds]) => duration(seconds), "number"],
   ];

@@ -10,12 +10,8 @@ export function h(tag, attributes = {}, ...children) {
     else if (value !== null && value !== undefined && value !== false)
       element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(
-    ...children
-      .flat(9)
-      .filter((child) => child !== null && child !== undefined && child !== false)
-      .map(clip),
-  );
+  const present = children.flat(9).filter((child) => child !== null && child !== undefined && child !== false);
+  element.append(...present.map(clip));
   return element;
 }
 
@@ -47,16 +43,8 @@ export function table(caption, possibleColumns, rows) {
   const heads = columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title));
   const cells = (row) =>
     columns.map(([title, content, kind]) => h("td", { class: kind, "data-label": title }, whole(content(row))));
-  return h(
-    "table",
-    { "aria-label": caption },
-    h("thead", {}, h("tr", {}, heads)),
-    h(
-      "tbody",
-      {},
-      rows.map((row) => h("tr", {}, cells(row))),
-    ),
-  );
+  const body = rows.map((row) => h("tr", {}, cells(row)));
+  return h("table", { "aria-label": caption }, h("thead", {}, h("tr", {}, heads)), h("tbody", {}, body));
 }
 
 /** Wrap multi-part content in one element, because narrow screens lay a cell out next to its title. */
@@ -68,16 +56,24 @@ function whole(content) {
 /** Create a description list from [name, value] pairs, skipping empty values. */
 export function facts(...pairs) {
   const known = pairs.filter(([, value]) => value !== null && value !== undefined && value !== "");
-  return h(
-    "dl",
-    { class: "facts" },
-    known.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
-  );
+  const entries = known.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)));
+  return h("dl", { class: "facts" }, entries);
 }
+
+export const paragraph = (...content) => h("p", {}, content);
+export const buttonBar = (...buttons) => h("p", { class: "buttons" }, buttons);
+export const inlineRow = (...content) => h("div", { class: "row" }, content);
+export const tileList = (...tiles) => h("dl", { class: "numbers" }, tiles);
+
+/** Wrap a name from another person, so that a right-to-left script in it cannot reorder the text around it. */
+export const bdi = (text) => h("bdi", {}, text);
+
+/** Create a section that opens on a click. With an `id`, it stays open when `show` draws it again. */
+export const disclosure = (id, title, ...body) => h("details", { id }, h("summary", {}, title), body);
 
 export const nothing = (text) => h("p", { class: "quiet" }, text);
 export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2", {}, title), body);
 
-/** Create a key figure for a list of the class "numbers". */
+/** Create a key figure for a `tileList`. */
 export const tile = (name, value, note) =>
   h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));

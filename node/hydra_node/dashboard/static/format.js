@@ -69,11 +69,8 @@ export function when(seconds, isWallClock = false) {
   const text = today
     ? date.toLocaleTimeString(undefined, { timeStyle: "short" })
     : date.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
-  return h(
-    "time",
-    { datetime: date.toISOString(), title: date.toLocaleString(undefined, { dateStyle: "full", timeStyle: "long" }) },
-    text,
-  );
+  const title = date.toLocaleString(undefined, { dateStyle: "full", timeStyle: "long" });
+  return h("time", { datetime: date.toISOString(), title }, text);
 }
 
 let now = 0;
@@ -122,10 +119,7 @@ const phaseTag = (job, label, end) =>
 export function phase(job) {
   if (!isHosted()) return phaseTag(job, job.phase, job.until);
   const wasStopped = job.is_canceled && job.kind === "training" && job.phase === "settled";
+  const label = wasStopped ? "stopped early" : (HOSTED_PHASES[job.phase] ?? job.phase);
   // Any other deadline than a collection's is only the worst case, which would pass for an estimate.
-  return phaseTag(
-    job,
-    wasStopped ? "stopped early" : (HOSTED_PHASES[job.phase] ?? job.phase),
-    job.phase === "accepting data" && job.until,
-  );
+  return phaseTag(job, label, job.phase === "accepting data" && job.until);
 }

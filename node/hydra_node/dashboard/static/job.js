@@ -2,7 +2,7 @@
 
 import { command } from "./api.js";
 import { campaignActions, campaignTiles, contributionTables } from "./collect.js";
-import { at, facts, h, nothing, panel, show, table, tile, update } from "./dom.js";
+import { at, bdi, buttonBar, facts, h, nothing, panel, show, table, tile, tileList, update } from "./dom.js";
 import { account, amount, count, isHosted, named, percent, phase } from "./format.js";
 import { outcome } from "./outcome.js";
 import { computersPanel, invitationPanel, volunteerButton, waitingPeople } from "./people.js";
@@ -27,7 +27,7 @@ export function clear() {
 export function job({ page, tasks, group }) {
   if (!page) return show("job-title", "No such job");
   const title = page.title ?? named(page);
-  show("job-title", h("bdi", {}, title), " ", phase(page));
+  show("job-title", bdi(title), " ", phase(page));
   document.title = `${title} · Hydra`;
   part("summary", page, () => summary(page));
   if (page.kind === "training") trainingJob(page, tasks, group);
@@ -45,7 +45,7 @@ function trainingJob(page, tasks, group) {
   const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
   const question = `Stop training? ${hasCheckpoint ? "You keep the best model so far." : NOTHING_SAVED}`;
   const stop = () => button("stop", "Stop training", () => command("cancel", { number }), { question, kind: "plain" });
-  part("actions", [isTraining, question], () => isHosted() && isTraining && h("p", { class: "buttons" }, stop()));
+  part("actions", [isTraining, question], () => isHosted() && isTraining && buttonBar(stop()));
   part(
     "people",
     [isTraining, group?.computers, group?.own_trainer, tasks.volunteer],
@@ -69,19 +69,14 @@ function campaign(page, tasks, group) {
   part("model", page.groups, () => (!isHosted() || page.has_wants) && page.groups.length > 1 && groups(page.groups));
   if (!isHosted()) {
     const review = h("a", { class: "button", href: `#review/${number}` }, "Review the data");
-    part("actions", canReview, () => canReview && h("p", { class: "buttons" }, review));
-    return part("audits", page.submissions, () => submissions(page));
+    return part("actions", canReview, () => canReview && buttonBar(review));
   }
   const actionData = [isOpen, canReview, page.items > 0, tasks[`dataset-${number}`]];
   part("actions", actionData, () => campaignActions(page, tasks));
   const everybody = group?.people ?? [];
   const [code] = (group?.invitations ?? []).toSorted((one, other) => other.places_left - one.places_left);
-  const noCode = h(
-    "p",
-    { class: "panel" },
-    "No code has a place left. ",
-    h("a", { href: "#people" }, "Make a new one"),
-  );
+  const newCode = h("a", { href: "#people" }, "Make a new one");
+  const noCode = h("p", { class: "panel" }, "No code has a place left. ", newCode);
   part(
     "outcome",
     [isOpen, code, group?.is_owner, page.title],
@@ -92,15 +87,12 @@ function campaign(page, tasks, group) {
 }
 
 function groups(rows) {
+  const accepted = (row) => (row.submitted === null ? "–" : `${count(row.accepted)} of ${count(row.submitted)}`);
   const columns = [
     ["Group", (row) => row.group],
     ["Bonus if invited", (row) => (row.extra_percent ? `+${row.extra_percent}%` : "–"), "number"],
     ["In the reference", (row) => count(row.reference), "number"],
-    [
-      "Accepted",
-      (row) => (row.submitted === null ? "–" : `${count(row.accepted)} of ${count(row.submitted)}`),
-      "number",
-    ],
+    ["Accepted", accepted, "number"],
   ];
   return panel("Coverage", table("Coverage by group", columns, rows));
 }
@@ -112,13 +104,13 @@ function summary(page) {
     named(page),
     " · by ",
     account(sponsor.name, sponsor.account),
-    description && !isHosted() && [" · ", h("bdi", {}, description)],
+    description && !isHosted() && [" · ", bdi(description)],
   ];
   return [
     h("p", { class: "lead" }, origin),
     title === null && nothing("Waiting for the description …"),
     ended && page.phase !== "settled" && facts(["ended because", ended]),
-    !hasResult && h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : paidOrCollected(page)),
+    !hasResult && tileList(page.kind === "training" ? tiles(page) : paidOrCollected(page)),
   ];
 }
 
@@ -165,20 +157,5 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
     nothing(
       isHosted() ? `Samples are counted up to step ${count(settled)}.` : `Pay is settled for ${count(settled)} steps.`,
     ),
-  );
-}
-
-function submissions(page) {
-  const columns = [
-    ["From", (row) => account(row.contributor, row.account)],
-    ["Items", (row) => (row.items ? count(row.items) : ""), "number"],
-    ["Accepted", (row) => (row.accepted === undefined ? "" : count(row.accepted)), "number"],
-    ["Reward", (row) => row.reward_wei && amount(row.reward_wei), "number"],
-    ["Notes", (row) => row.why || (["revealed", "settled"].includes(row.state) ? "" : row.state)],
-  ];
-  return panel(
-    "Submissions",
-    page.submissions.length ? table("Submissions", columns, page.submissions) : nothing("No submissions yet."),
-    page.count > page.submissions.length && nothing(`and ${count(page.count - page.submissions.length)} more`),
   );
 }

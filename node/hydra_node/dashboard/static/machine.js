@@ -1,8 +1,8 @@
 // The page for this machine: what its trainers are doing or why not, and what they have earned.
 
 import { command } from "./api.js";
-import { facts, h, nothing, panel, show, table, tile, update } from "./dom.js";
-import { amount, capitalized, count, isHosted, phase, size, when } from "./format.js";
+import { buttonBar, facts, h, nothing, panel, paragraph, show, tile, tileList, update } from "./dom.js";
+import { amount, capitalized, count, isHosted, size, when } from "./format.js";
 import { volunteerButton } from "./people.js";
 import { button } from "./tasks.js";
 
@@ -18,33 +18,23 @@ function controls(isRunning, paused, task, isHeldBack) {
   if (isHeldBack) return volunteerButton("paused");
   const pause = button("toggle-pause", "Pause", () => command("pause"));
   const snooze = button("snooze", "Pause for an hour", () => command("pause", { number: 1 }));
-  return h("p", { class: "buttons" }, pause, snooze);
+  return buttonBar(pause, snooze);
 }
 
 function state(trainer) {
   const heading = h("h2", { class: "state", "data-state": trainer.state }, capitalized(trainer.state));
   if (trainer.wallet && !isHosted()) heading.append(h("span", { class: "tag" }, `wallet ${trainer.wallet}`));
-  return [heading, h("p", {}, capitalized(trainer.detail))];
+  return [heading, paragraph(capitalized(trainer.detail))];
 }
 
 function totals(page) {
-  return h(
-    "dl",
-    { class: "numbers" },
+  return tileList(
     tile("Earned", amount(page.paid_wei), "paid to your wallet"),
     tile("Pending", amount(page.pending_wei), "until validators confirm it"),
     tile("Jobs", count(page.job_count), "joined so far"),
     tile("Starts at login", page.starts_at_login ? "Yes" : "No"),
   );
 }
-
-const JOB_COLUMNS = [
-  ["Job", (job) => h("a", { href: `#job/${job.number}` }, `Job ${job.number}`)],
-  ["Wallet", (job) => job.wallet],
-  ["Status", phase],
-  ["Pending", (job) => amount(job.pending_wei), "number"],
-  ["Earned", (job) => amount(job.paid_wei), "number"],
-];
 
 function details({ limits, disk_limit: diskLimit, messages }) {
   const pairs = Object.entries(limits).map(([subject, limit]) => [capitalized(subject), limit]);
@@ -68,6 +58,5 @@ export function machine({ page, tasks }) {
   update("machine-details", page, () => [
     !isHosted() && totals(page),
     page.trainers.filter((trainer) => trainer.limits).map(details),
-    !isHosted() && page.jobs.length > 0 && panel("Earnings by job", table("Earnings by job", JOB_COLUMNS, page.jobs)),
   ]);
 }

@@ -1,6 +1,6 @@
 // A model's results on the sponsor's test set: by class and group, and against another model.
 
-import { h, nothing, panel, tile } from "./dom.js";
+import { bdi, h, nothing, panel, tile, tileList } from "./dom.js";
 import { capitalized, count, short } from "./format.js";
 
 const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
@@ -17,9 +17,9 @@ export const interval = (metric, { low, high }) =>
 export function outcome(results, title, ...summary) {
   const section = panel(
     title,
-    h("dl", { class: "numbers" }, tiles(results)),
+    tileList(tiles(results)),
     summary,
-    nothing(["Measured on this machine, on ", h("bdi", {}, results.test), ". ", legend(results)]),
+    nothing(["Measured on this machine, on ", bdi(results.test), ". ", legend(results)]),
     results.has_failed && h("p", { class: "bad" }, "Failed: the model gives the same answer for every row."),
     results.warnings.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     slices(results),
@@ -35,17 +35,14 @@ function legend({ reference, sections }) {
 }
 
 function tiles({ metric, model, overall, worst, reference, verdicts, sections }) {
+  const rows = (score) => `${count(score.rows)} ${score.rows === 1 ? "row" : "rows"}`;
   const scored = (name, score) =>
-    tile(
-      name,
-      figure(metric, score.value),
-      `${interval(metric, score)}, on ${count(score.rows)} ${score.rows === 1 ? "row" : "rows"}`,
-    );
+    tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${rows(score)}`);
   const changes = `classes and groups: ${count(verdicts.better ?? 0)} better, ${count(verdicts.worse ?? 0)} worse`;
   return [
     reference && scored(capitalized(`${metric} of ${reference}`), overall.change.reference),
     scored(capitalized(`${metric} of ${model}`), overall.score),
-    worst && scored(["Worst: ", h("bdi", {}, worst.name)], worst.score),
+    worst && scored(["Worst: ", bdi(worst.name)], worst.score),
     reference && tile(`Compared with ${reference}`, change(metric, overall.change), sections.length > 0 && changes),
   ];
 }
@@ -88,7 +85,7 @@ function sliceRow({ metric, reference, worst, min_rows: minRows }, slice, axisEn
   return h(
     "tr",
     {},
-    h("th", { scope: "row" }, h("bdi", {}, slice.name), tags),
+    h("th", { scope: "row" }, bdi(slice.name), tags),
     h("td", { class: "rows", "data-unit": slice.rows === 1 ? " row" : " rows" }, count(slice.rows)),
     h("td", { class: "score" }, figure(metric, slice.score.value)),
     h("td", { class: "interval" }, h("div", {}, bar(slice, axisEnd), h("span", {}, interval(metric, slice.score)))),

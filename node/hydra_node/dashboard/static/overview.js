@@ -3,18 +3,14 @@
 import { at, h, nothing, table, update } from "./dom.js";
 import { amount, count, isHosted, named, phase, until } from "./format.js";
 import { waitingPeople } from "./people.js";
-import { sparkline } from "./plot.js";
 import { progressBar, validationMetric } from "./training.js";
 
 const note = (...text) => h("div", { class: "quiet note" }, text);
 
 function title(each, ...details) {
   const name = named(each);
-  const link = h(
-    "a",
-    { class: "title", href: `#job/${each.number}`, id: `${location.hash}-${each.number}` },
-    each.title ?? name,
-  );
+  const id = `${location.hash}-${each.number}`;
+  const link = h("a", { class: "title", href: `#job/${each.number}`, id }, each.title ?? name);
   return [link, note([name, ...details].join(" · "))];
 }
 
@@ -41,7 +37,6 @@ export function jobList(jobs) {
     ["Job", (job) => title(job, `by ${job.sponsor.name}`)],
     ["Status", status],
     ["Progress", (job) => progress(job.progress.certified, job.progress.steps, "steps")],
-    ["Training loss", (job) => sparkline("Training loss", job.curves.loss, job.progress.steps)],
     ["Validation", validation, "number"],
     !isHosted() && ["Spend", (job) => [amount(job.spent_wei), note("of ", amount(job.reward_wei))], "number"],
   ];

@@ -1,7 +1,7 @@
 // The People page of a hosted network: its codes, the people on phones, and the computers that can train.
 
 import { command, startTask } from "./api.js";
-import { at, h, nothing, panel, show, table, update } from "./dom.js";
+import { at, bdi, buttonBar, disclosure, h, inlineRow, nothing, panel, paragraph, show, table, update } from "./dom.js";
 import { capitalized, count } from "./format.js";
 import { button, progress } from "./tasks.js";
 
@@ -21,7 +21,7 @@ function present(title, code, explanation) {
     "poster-body",
     h("h2", { id: "poster-title" }, title),
     qrCode(code, title),
-    h("p", {}, explanation),
+    paragraph(explanation),
     selectable(code.link),
   );
   at("poster").showModal();
@@ -48,33 +48,25 @@ export function invitationPanel(invitation, title, advice) {
       "div",
       {},
       h("h2", {}, "Invite people ", h("span", { class: "tag" }, `invitation ${number}`)),
-      h(
-        "p",
-        {},
-        `They scan it with a phone, or open the link below. ${count(invitation.places_left)} places are left.`,
-      ),
-      h("p", {}, selectable(code.link)),
-      h(
-        "p",
-        { class: "buttons" },
+      paragraph(`They scan it with a phone, or open the link below. ${count(invitation.places_left)} places are left.`),
+      paragraph(selectable(code.link)),
+      buttonBar(
         enlarge("show", "Show large, or print", code),
         button(`close-${number}`, "Close this code", close, { kind: "plain", question }),
       ),
-      h(
-        "details",
-        { id: `help-${number}` },
-        h("summary", {}, "If a phone cannot connect"),
-        invitation.has_own_certificate && h("p", {}, CERTIFICATE_ADVICE),
+      disclosure(
+        `help-${number}`,
+        "If a phone cannot connect",
+        invitation.has_own_certificate && paragraph(CERTIFICATE_ADVICE),
         fallback &&
-          h("p", {}, "If the phone does not find the page: ", enlarge("fallback", "Show the other code", fallback)),
-        h("p", {}, capitalized(advice || "check that the phone is online, and that your proxy or tunnel runs")),
+          paragraph("If the phone does not find the page: ", enlarge("fallback", "Show the other code", fallback)),
+        paragraph(capitalized(advice || "check that the phone is online, and that your proxy or tunnel runs")),
       ),
-      h(
-        "details",
-        { id: `lend-${number}` },
-        h("summary", {}, "To lend a laptop for training"),
-        h("p", {}, "A confirmed person opens their own link on the laptop, and presses “Start computing”."),
-        h("p", {}, "With Hydra installed, a laptop is faster and trains any model. Send this only to your group:"),
+      disclosure(
+        `lend-${number}`,
+        "To lend a laptop for training",
+        paragraph("A confirmed person opens their own link on the laptop, and presses “Start computing”."),
+        paragraph("With Hydra installed, a laptop is faster and trains any model. Send this only to your group:"),
         selectable(`hydra-node volunteer start "${invitation.for_computers}"`),
       ),
     ),
@@ -89,19 +81,11 @@ export function waitingPeople(people) {
     "section",
     { class: "panel attention" },
     h("h2", {}, names.length === 1 ? "One person waits for you" : `${count(names.length)} people wait for you`),
-    h(
-      "p",
-      {},
-      names.map((name, index) => [index > 0 && ", ", h("bdi", {}, name)]),
-    ),
+    paragraph(names.map((name, index) => [index > 0 && ", ", bdi(name)])),
     nothing(
       "They can already give data. Once confirmed, they can also check recordings and lend a laptop. Anybody can scan the code twice, so first see that each name is a different person.",
     ),
-    h(
-      "p",
-      { class: "buttons" },
-      button("confirm-all", "Confirm all", () => command("confirm_people", { names })),
-    ),
+    buttonBar(button("confirm-all", "Confirm all", () => command("confirm_people", { names }))),
   );
 }
 
@@ -111,9 +95,7 @@ function personButtons({ name, number, state }) {
   const replacing = `Give ${name} a new link? The old one stops working. All that they gave stays theirs.`;
   const removing = `Remove ${name}? Their checks no longer count. What they gave stays, unless you drop it.`;
   const confirmText = state === "removed" ? "Admit again" : "Confirm";
-  return h(
-    "div",
-    { class: "row" },
+  return inlineRow(
     state !== "confirmed" &&
       small(`confirm-${number}`, confirmText, name, () => command("confirm_people", { names: [name] })),
     small(`link-${number}`, "Show link", name, link("show_link")),
@@ -124,7 +106,7 @@ function personButtons({ name, number, state }) {
 }
 
 const PERSON_COLUMNS = [
-  ["Name", (each) => h("bdi", {}, each.name)],
+  ["Name", (each) => bdi(each.name)],
   [
     "Status",
     (each) => [
@@ -138,11 +120,8 @@ const PERSON_COLUMNS = [
 ];
 
 const COMPUTER_COLUMNS = [
-  ["Computer", (each) => [h("bdi", {}, each.name), each.is_tab && " (browser tab)"]],
-  [
-    "Status",
-    (each) => [h("span", { class: "tag", "data-state": each.state }, each.state), " ", h("bdi", {}, each.reason)],
-  ],
+  ["Computer", (each) => [bdi(each.name), each.is_tab && " (browser tab)"]],
+  ["Status", (each) => [h("span", { class: "tag", "data-state": each.state }, each.state), " ", bdi(each.reason)]],
 ];
 
 function memberButtons({ name, address, may_sponsor: maySponsor, is_owner: isOwner }) {
@@ -153,9 +132,7 @@ function memberButtons({ name, address, may_sponsor: maySponsor, is_owner: isOwn
   // A member can move the rows with the length of its reason, so that a click lands on its button.
   const allowing = !maySponsor && `Let ${name} ask your people for data, and run any job on their computers?`;
   const removing = `Remove ${name}? This ends what it has started, and closes the code with which it has joined.`;
-  return h(
-    "div",
-    { class: "row" },
+  return inlineRow(
     small(`allow-${address}`, text, name, () => command(kind, { name }), allowing),
     small(`remove-${address}`, "Remove", name, () => command("remove_member", { name }), removing),
   );
@@ -186,14 +163,9 @@ export function computersPanel({ computers }, volunteering, members = []) {
 export function volunteerButton(state, task) {
   const question = "From now on, let this computer train also while you use it, and on battery?";
   const anyway = button("volunteer", "Train on this computer anyway", () => command("train_anyway"), { question });
-  if (state === "paused") return h("p", { class: "buttons" }, anyway);
+  if (state === "paused") return buttonBar(anyway);
   const start = button("volunteer", "Train on this computer", () => startTask({ action: "volunteer" }));
-  return (
-    state === "stopped" && [
-      task?.state !== "running" && h("p", { class: "buttons" }, start),
-      progress("volunteer", task),
-    ]
-  );
+  return state === "stopped" && [task?.state !== "running" && buttonBar(start), progress("volunteer", task)];
 }
 
 at("invite").addEventListener("submit", (event) => {

@@ -1,7 +1,7 @@
 // Plots over a job's steps, drawn by uPlot.
 
-import { h, table } from "./dom.js";
-import { count, short } from "./format.js";
+import { disclosure, h, table } from "./dom.js";
+import { count } from "./format.js";
 import bundled from "./vendor/uplot.js";
 
 // The minified bundle has lost the types that its package declares.
@@ -34,14 +34,7 @@ class StepPlot extends HTMLElement {
 }
 customElements.define("step-plot", StepPlot);
 
-const plot = (label, data, options) =>
-  Object.assign(h("step-plot", { role: "img", "aria-label": label }), { data, options });
-const color =
-  (name, opacity = "") =>
-  () =>
-    getComputedStyle(document.body).getPropertyValue(name) + opacity;
-const stepScale = (steps) => ({ time: false, range: [0, steps] });
-const stepSeries = (last) => ({ label: "step", value: (_, step) => count(step ?? last) });
+const color = (name) => () => getComputedStyle(document.body).getPropertyValue(name);
 const transposed = (points) => [points.map(([step]) => step), points.map(([, value]) => value)];
 const trend = (name, points, format) => `${name} from ${format(points[0][1])} to ${format(points.at(-1)[1])}`;
 
@@ -52,23 +45,6 @@ function axes(format) {
     { ...axis, size: 24, grid: { show: false }, values: wholeSteps },
     { ...axis, size: 48, values: (_, ticks) => ticks.map(format) },
   ];
-}
-
-/** Create a small curve without axes from [step, value] `points`, or null if there are none. */
-export function sparkline(name, points, steps) {
-  if (!points.length) return null;
-  const hidden = { show: false };
-  return plot(trend(name, points, short), transposed(points), {
-    height: 40,
-    axes: [hidden, hidden],
-    cursor: hidden,
-    legend: hidden,
-    scales: { x: stepScale(steps) },
-    series: [
-      {},
-      { stroke: color("--line-1"), fill: color("--line-1", "22"), width: 1.5, points: { show: points.length === 1 } },
-    ],
-  });
 }
 
 /**
@@ -94,15 +70,17 @@ export function linePlot({ id, title, lines: all, steps, format, most = Number.P
   }));
   const lastStep = Math.max(...lines.filter((line) => !line.isLevel).map((line) => line.points.at(-1)[0]));
   const label = `${title}: ${lines.map((line) => trend(line.name, line.points, format)).join("; ")}`;
-  const chart = plot(label, data, {
+  const chart = h("step-plot", { role: "img", "aria-label": label });
+  chart.data = data;
+  chart.options = {
     height: 180,
     axes: axes(format),
     scales: {
-      x: stepScale(steps),
+      x: { time: false, range: [0, steps] },
       y: { range: (_, low, high) => uPlot.rangeNum(low, high, 0.1, true).map((end) => Math.min(end, most)) },
     },
-    series: [stepSeries(lastStep), ...series],
-  });
+    series: [{ label: "step", value: (_, step) => count(step ?? lastStep) }, ...series],
+  };
   const stride = Math.ceil(data[0].length / TABLE_ROWS);
   const rows = [...data[0].keys()].filter((row) => (data[0].length - 1 - row) % stride === 0);
   const columns = lines.map((line, index) => [
@@ -111,11 +89,5 @@ export function linePlot({ id, title, lines: all, steps, format, most = Number.P
     "number",
   ]);
   const values = table(title, [["step", (row) => count(data[0][row])], ...columns], rows);
-  return h(
-    "figure",
-    { class: "panel" },
-    h("figcaption", {}, title),
-    chart,
-    h("details", { id }, h("summary", {}, "Table"), values),
-  );
+  return h("figure", { class: "panel" }, h("figcaption", {}, title), chart, disclosure(id, "Table", values));
 }

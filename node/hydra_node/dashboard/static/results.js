@@ -1,7 +1,7 @@
 // What a job has produced: the Results page, and on a job's page the download, the box to try it, and comparisons.
 
 import { startTask } from "./api.js";
-import { at, h, nothing, panel, show, table, update } from "./dom.js";
+import { at, bdi, buttonBar, h, nothing, panel, paragraph, show, table, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { change, figure, interval, outcome } from "./outcome.js";
 import { button, progress } from "./tasks.js";
@@ -18,8 +18,7 @@ const MAX_RECORDING_MS = 120_000;
 const SCORE_COLUMNS = [
   [
     "Job",
-    (job) =>
-      h("a", { id: `result-${job.number}`, href: `#job/${job.number}` }, `${job.number}. `, h("bdi", {}, job.title)),
+    (job) => h("a", { id: `result-${job.number}`, href: `#job/${job.number}` }, `${job.number}. `, bdi(job.title)),
   ],
   ["Measure", (job) => job.score.metric],
   ["Baseline", ({ score }) => figure(score.metric, score.change.reference.value), "number"],
@@ -45,7 +44,7 @@ export function results({ page }) {
     ", and its result appears here.",
   ];
   update("results-list", scored, () =>
-    h("div", { class: "panel" }, scored.length > 0 ? scoreTable(scored) : h("p", {}, start)),
+    h("div", { class: "panel" }, scored.length > 0 ? scoreTable(scored) : paragraph(start)),
   );
 }
 
@@ -81,9 +80,7 @@ export function modelPanel({ number, model: finalModel }, task) {
     ["Model ", !finalModel && h("span", { class: "tag" }, "not final")],
     state === "waiting" && nothing("When training ends, the model is tested and prepared here by itself."),
     download && nothing("The download has the model, a description of it, and a script that runs it."),
-    h(
-      "p",
-      { class: "buttons" },
+    buttonBar(
       download && h("a", { class: "button", href: download.url }, `Download the model (${size(download.size)})`),
       canPrepare &&
         button("prepare", finalModel && !download ? "Prepare the model" : title, prepare, { kind: "plain" }),
@@ -145,7 +142,7 @@ function tryBox(number, { inputs, input_columns: columns }) {
   return panel(
     "Try the model",
     fields.length > 0 && h("form", { submit }, fields, h("button", {}, "Try it")),
-    inputs[0] === "RECORDING" && h("p", {}, recordButton(useFile)),
+    inputs[0] === "RECORDING" && paragraph(recordButton(useFile)),
     pickerTitle && field(pickerTitle, picker),
     h("div", { id: "try-answer", "aria-live": "polite" }),
   );

@@ -2,7 +2,7 @@
 // #review/N?doubted=true lists the items of all submissions, the most doubted first.
 
 import { request } from "./api.js";
-import { facts, h, nothing, show, table, tile } from "./dom.js";
+import { bdi, disclosure, facts, h, inlineRow, nothing, show, table, tile, tileList } from "./dom.js";
 import { account, count, named } from "./format.js";
 
 const LONG_TEXT_CHARACTERS = 300;
@@ -28,7 +28,7 @@ function contents(item) {
   if (item.cells.length === 0) return nothing("Its content is not available.");
   const cells = h("div", { class: "cells" }, item.cells.map(cell));
   if (!item.is_sensitive) return cells;
-  return h("details", { id: `content-${item.submission}-${item.index}` }, h("summary", {}, "Show the content"), cells);
+  return disclosure(`content-${item.submission}-${item.index}`, "Show the content", cells);
 }
 
 /** Return the class that sets the width of these items' cards. */
@@ -53,11 +53,8 @@ export class ReviewPage {
   }
 
   open() {
-    show(
-      "review-title",
-      "Review of ",
-      h("a", { href: `#job/${this.#campaign}` }, named({ kind: "campaign", number: this.#campaign }).toLowerCase()),
-    );
+    const campaign = named({ kind: "campaign", number: this.#campaign }).toLowerCase();
+    show("review-title", "Review of ", h("a", { href: `#job/${this.#campaign}` }, campaign));
     show("review-error");
     show("review-body");
     this.#queue();
@@ -126,9 +123,7 @@ export class ReviewPage {
       ["Decision", (submission) => this.#submissionButtons(submission)],
     ];
     return [
-      h(
-        "dl",
-        { class: "numbers" },
+      tileList(
         tile(STATES.kept, total("kept"), "besides your examples"),
         tile(STATES.flagged, total("flagged"), "kept unless you drop them"),
         tile(STATES.withheld, total("withheld"), "for personal data"),
@@ -145,9 +140,7 @@ export class ReviewPage {
   }
 
   #notes(submission) {
-    return h(
-      "div",
-      { class: "row" },
+    return inlineRow(
       submission.was_invited && !submission.name && tag("invited", "good"),
       submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
       submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
@@ -157,9 +150,7 @@ export class ReviewPage {
   #submissionButtons(submission) {
     const { number } = submission;
     const [keepText, keep] = submission.is_dropped ? ["Undo drop", "restore"] : ["Drop all", "drop"];
-    return h(
-      "div",
-      { class: "row" },
+    return inlineRow(
       submission.rejected < sizeOf(submission) &&
         this.#button(`submission-${number}`, keepText, { action: keep, submission: number }),
     );
@@ -199,10 +190,8 @@ export class ReviewPage {
   #item(page, item, isSubmissionDropped) {
     const { submission, index, state } = item;
     const canChange = state !== "rejected" && !isSubmissionDropped;
-    const labels = h(
-      "div",
-      { class: "row" },
-      this.#query.has("doubted") && this.#link([`No. ${submission} `, h("bdi", {}, item.name)], { submission }),
+    const labels = inlineRow(
+      this.#query.has("doubted") && this.#link([`No. ${submission} `, bdi(item.name)], { submission }),
       h("span", { class: "quiet" }, `Item ${index}`, state !== "kept" && ` · ${state}`),
       item.flags.map((flag) => tag(flag, "bad")),
       item.remarks.map((remark) => tag(remark)),
@@ -226,7 +215,7 @@ export class ReviewPage {
       { class: "panel", "data-state": state },
       h("div", { class: "row spread" }, labels, canChange && buttons),
       contents(item),
-      canChange && forms.length > 0 && h("details", {}, h("summary", {}, "Make a correction"), forms),
+      canChange && forms.length > 0 && disclosure(null, "Make a correction", forms),
     );
   }
 

@@ -1,7 +1,7 @@
 // Buttons and forms that make the server do something, and the progress of what takes long.
 
 import { deleteTask, startTask } from "./api.js";
-import { at, h, show, update } from "./dom.js";
+import { at, disclosure, h, show, update } from "./dom.js";
 import { capitalized, since } from "./format.js";
 
 /**
@@ -22,15 +22,10 @@ export function button(id, text, act, { question = null, kind = null, label = nu
 /** Create the list of a task's remarks. Its warnings are in view, and the others on request. */
 export function notes(name, task) {
   const isWarning = (text) => /warning/i.test(text);
-  const others = task.notes.filter((text) => !isWarning(text));
-  const list = h(
-    "ul",
-    {},
-    others.map((text) => h("li", {}, capitalized(text))),
-  );
+  const others = task.notes.filter((text) => !isWarning(text)).map((text) => h("li", {}, capitalized(text)));
   return [
     task.notes.filter(isWarning).map((text) => h("p", { class: "warning" }, capitalized(text))),
-    others.length > 0 && h("details", { id: `${name}-notes` }, h("summary", {}, "What Hydra did with the data"), list),
+    others.length > 0 && disclosure(`${name}-notes`, "What Hydra did with the data", h("ul", {}, others)),
   ];
 }
 
@@ -116,12 +111,9 @@ export function showFormTask(form, name, task) {
   update(`${form.id}-task`, task, () => {
     const hasFailed = task?.state === "failed";
     showError(form, hasFailed ? task.error : "");
-    if (hasFailed)
-      show(
-        "column-names",
-        task.columns.map((value) => h("option", { value })),
-      );
     if (!hasFailed) return progress(name, task);
+    const headings = task.columns.map((value) => h("option", { value }));
+    show("column-names", headings);
     const goOn = () => startTask({ ...task.action, accepts_warnings: true });
     return task.result.has_warnings && [notes(name, task), button("go-on", "Start anyway", goOn, { kind: "plain" })];
   });

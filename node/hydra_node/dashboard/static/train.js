@@ -1,7 +1,7 @@
 // The Train page: choose the data, see the plan for the computers that are ready, and start the job.
 
 import { deleteTask, startTask } from "./api.js";
-import { at, h, nothing, panel, update } from "./dom.js";
+import { at, bdi, buttonBar, disclosure, h, nothing, panel, paragraph, update } from "./dom.js";
 import { capitalized, count, duration } from "./format.js";
 import { jobList } from "./overview.js";
 import { computersPanel, volunteerButton } from "./people.js";
@@ -45,9 +45,7 @@ function choiceCard(name, choice, planned, plan) {
     h("h3", {}, name),
     h("p", { class: "value" }, seconds < 60 ? "Under a minute" : `About ${duration(seconds)}`),
     nothing(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
-    h(
-      "p",
-      {},
+    paragraph(
       model === "auto" ? plan.spec.provenance.model?.split("/").at(-1) || "A small network" : model,
       `, ${Math.max(1, Math.round(passes))} passes over the data`,
     ),
@@ -63,10 +61,8 @@ function planPanel(task, choices) {
     : "No computer is ready, and browser tabs cannot train this model.";
   const fallback = plan.baseline && "If training does not beat the baseline, a simple model, you get that one.";
   return panel(
-    ["Plan for ", h("bdi", {}, task.action.title)],
-    h(
-      "p",
-      {},
+    ["Plan for ", bdi(task.action.title)],
+    paragraph(
       `The model learns from ${count(plan.train_samples)} samples, and is tested on ${count(plan.validation_samples)} others. `,
       fallback,
     ),
@@ -80,17 +76,12 @@ function planPanel(task, choices) {
           choiceCard("Overnight", overnight, task.action, plan),
         )
       : nothing("Estimating the time …"),
-    h(
-      "details",
-      { id: "plan-details" },
-      h("summary", {}, "The whole plan"),
+    disclosure(
+      "plan-details",
+      "The whole plan",
       h("pre", {}, plan.message.split("\n").slice(0, -1).map(capitalized).join("\n")),
     ),
-    h(
-      "p",
-      { class: "buttons" },
-      button("discard", "Choose other data", () => deleteTask("train"), { kind: "plain" }),
-    ),
+    buttonBar(button("discard", "Choose other data", () => deleteTask("train"), { kind: "plain" })),
   );
 }
 

@@ -1,6 +1,6 @@
 // The first screen of a training job: its key figures and its curves.
 
-import { h, nothing, panel, table, tile } from "./dom.js";
+import { bdi, disclosure, h, nothing, panel, table, tile } from "./dom.js";
 import { amount, capitalized, count, isHosted, percent, short, until, when } from "./format.js";
 import { outcome } from "./outcome.js";
 import { linePlot } from "./plot.js";
@@ -63,7 +63,7 @@ export function tiles(page) {
 
 /** Create the section that says whether training has beaten what is free, with any texts that both models wrote. */
 export function assessment({ conclusion, has_failed: hasFailed, scores, caveats, examples, outcome: results }) {
-  const text = (name) => (example) => h("bdi", {}, example[name]);
+  const text = (name) => (example) => bdi(example[name]);
   const columns = [
     examples[0]?.prompt && ["Prompt", text("prompt")],
     ["In the data", text("truth")],
@@ -74,16 +74,10 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
   const figures = scores.map((line) => nothing(line));
   if (!results) return panel("The baseline, for comparison", verdict, figures);
   const warnings = caveats.map((each) => h("p", { class: "warning" }, `${capitalized(each)}.`));
-  const details = h("details", { id: "all-scores" }, h("summary", {}, "All figures"), figures);
+  const details = disclosure("all-scores", "All figures", figures);
+  const explanation = results.reference === "the baseline" && nothing(ABOUT_BASELINE);
   return [
-    outcome(
-      results,
-      "Result",
-      verdict,
-      results.reference === "the baseline" && nothing(ABOUT_BASELINE),
-      warnings,
-      details,
-    ),
+    outcome(results, "Result", verdict, explanation, warnings, details),
     examples.length > 0 && panel("Examples", table("Examples", columns, examples)),
   ];
 }
@@ -93,7 +87,7 @@ export function curves({ curves: all, validation, progress: { steps } }) {
     { name: "training", color: 1, points: all.loss },
     { name: "validation", color: 2, points: all.validation_loss },
   ];
-  const besideBaseline = (metric) => {
+  const linesOf = (metric) => {
     const lines = [{ name: "validation", color: 2, points: all[`validation_${metric}`] }];
     if (validation?.metric !== metric || !validation.baseline) return lines;
     const { method, value } = validation.baseline;
@@ -102,21 +96,8 @@ export function curves({ curves: all, validation, progress: { steps } }) {
   };
   const figures = [
     linePlot({ id: "loss-table", title: "Loss (lower is better)", steps, lines: losses, format: short }),
-    linePlot({
-      id: "accuracy-table",
-      title: "Accuracy",
-      steps,
-      lines: besideBaseline("accuracy"),
-      format: percent,
-      most: 1,
-    }),
-    linePlot({
-      id: "error-table",
-      title: "Root mean squared error",
-      steps,
-      lines: besideBaseline("rmse"),
-      format: short,
-    }),
+    linePlot({ id: "accuracy-table", title: "Accuracy", steps, lines: linesOf("accuracy"), format: percent, most: 1 }),
+    linePlot({ id: "error-table", title: "Root mean squared error", steps, lines: linesOf("rmse"), format: short }),
   ].filter(Boolean);
   if (!figures.length) return panel("Loss", nothing("The curve appears once the first steps are done and checked."));
   return h("div", { class: "columns" }, figures);
