@@ -172,7 +172,8 @@ class Client:
         """What the wallet's node keeps on disk."""
         from hydra_node.client.storage import Storage
 
-        return Storage(WalletNode(self.session).block_store(), self._resolve)
+        kubo_api = self.config.ipfs_api if self.session.host_key is None else ""  # a hosted network's data is private
+        return Storage(WalletNode(self.session).block_store(), self._resolve, kubo_api)
 
     # The wallet
 

@@ -4,9 +4,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum, auto
 
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.bridge import copy_to_kubo
 
 
 class ContentState(StrEnum):
@@ -28,7 +30,8 @@ class Content:
 class Storage:
     """The block store of a wallet's node, whether or not that is running. A `cid` may also be "campaign:N"."""
 
-    def __init__(self, store: BlockStore, resolve: Callable[[str], str]) -> None:
+    def __init__(self, store: BlockStore, resolve: Callable[[str], str], kubo_api: str) -> None:
+        self._kubo_api = kubo_api
         self._resolve = resolve
         self._store = store
 
@@ -53,6 +56,17 @@ class Storage:
         removable = ("model/", "base-model/")
         models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith(removable) and target == root]
         return self._store.discard(root, *models)
+
+    def publish(self, cid: str) -> None:
+        """Copy content to the Kubo daemon of the setting `ipfs_api`, and pin it there, so that anybody can fetch it.
+
+        Raises:
+            HydraError: No daemon is set, the network is a hosted one, this node lacks the content, or Kubo fails.
+        """
+        if not self._kubo_api:
+            remedy = "on a public network, start `ipfs daemon` and run: hydra-node config set ipfs_api ADDRESS"
+            raise HydraError("this node uses no Kubo daemon", remedy=remedy)
+        copy_to_kubo(self._store, Cid.parse(self._resolve(cid)), self._kubo_api)
 
     def _pins(self) -> dict[Cid, tuple[str, Cid]]:
         return {pin: tags.read(self._store, pin) for pin in self._store.pins()}

@@ -111,7 +111,7 @@ class Host:
         if ipfs_api is None:
             ipfs_api = os.environ.get("HYDRA_IPFS_API")
         if ipfs_api and options and options.membership:
-            _log.warning("not using ipfs_api: Kubo would offer this hosted network's data to everybody")
+            _log.warning("not using ipfs_api: Kubo would tell the IPFS network this hosted network's CIDs")
             ipfs_api = ""
         state = directory / ("guest" if guest else "peer")
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
@@ -133,9 +133,8 @@ class Host:
             fetch: TimedFetch = exchange.fetch
             fetch_leaves: FetchLeaves = Downloads(store, exchange).fetch_leaves
             if ipfs_api:
-                owner = Identity.load_or_create(directory / KEY_FILE)  # names the directory, whichever key runs in it
-                bridge = KuboBridge(ipfs_api, store, owner.peer_id, fetch, fetch_leaves)
-                await stack.enter_async_context(bridge.running())
+                bridge = KuboBridge(ipfs_api, store, fetch, fetch_leaves)
+                stack.callback(bridge.close)
                 fetch = bridge.fetch
                 fetch_leaves = bridge.fetch_leaves
 

@@ -128,7 +128,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
         client.history.refresh()
         store = BlockStore(home / "nodes" / "me" / "store")
         spec = json.loads(store.get(Cid.parse(lifecycle.opening_event(client.history, number).terms.spec_cid)))
-        assert {spec["dataset"], spec["program"]} <= set(map(str, store.public()))
+        assert not store.missing([Cid.parse(spec["dataset"]), Cid.parse(spec["program"])])
     renamed = with_keys(tmp_path, [], request_id="second") if noun == "job" else ["--request-id=second"]
     for _ in range(2):
         assert hydra(*command, *renamed, "--yes").returncode == 0

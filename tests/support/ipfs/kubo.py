@@ -34,10 +34,6 @@ class Kubo:
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
-    def pinned(self) -> set[str]:
-        """Return the CIDs that any pin protects, directly or indirectly."""
-        return set(self.run("pin", "ls", "-q").split())
-
     def connect(self, other: "Kubo") -> None:
         self.run("swarm", "connect", json.loads(other.run("id"))["Addresses"][0])
 

@@ -84,6 +84,17 @@ def list_(client: Client, output: Output) -> None:
     output.table("content", ("cid", "state", "tag"), rows, "no pinned content")
 
 
+def publish(content: ContentArgument, client: Client, output: Output) -> None:
+    """Copy content to your Kubo daemon, from which anybody can fetch it.
+
+    Copies that other IPFS nodes make cannot be erased.
+
+    Example: hydra-node data publish bafybei...
+    """
+    client.storage.publish(content)
+    output.event("published", f"{content} is pinned in Kubo", cid=content)
+
+
 def remove(content: ContentArgument, client: Client, output: Output) -> None:
     """Delete content. Blocks shared with other content are kept.
 

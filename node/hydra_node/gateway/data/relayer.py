@@ -415,15 +415,11 @@ class Relayer:
         for each in self._take_turns():
             stage = self._stage(each)
             self._observe(each, stage)
-            cid = Cid.parse(each.cid)
             if stage is RelayStage.QUEUED:
                 queued.append(each)
             elif stage is RelayStage.COMMITTED:
                 if self._commit_event(each, final=True) == self._commit_event(each):
                     due[each.id] = partial(each.reveal, self.client, self._number(each))
-            elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not self._host.store.is_public(cid):
-                # Not before the reveal, when others could still commit to a copy.
-                due[each.id] = partial(self._host.store.mark_public, cid)
             elif self._has_expired(each) or (stage is RelayStage.REVOKED and each.id not in self._erased):
                 unneeded.append(each)
             else:

@@ -2,7 +2,6 @@
 
     blocks/ab/abcd...   one file per block, named by its digest
     pins/CID            roots that are kept with all their descendants
-    public/CID          roots that may be copied to a Kubo daemon
     tmp/                blocks that are being written
     quarantine/         corrupt blocks
     lock                inter-process lock for changes to blocks/ and pins/
@@ -57,30 +56,6 @@ class Usage(NamedTuple):
 _parse_name = lru_cache(65_536)(Cid.parse)  # the pins are listed again and again, and each submission has one
 
 
-class _CidFolder:
-    """A set of CIDs that processes share, with one empty file for each. Unrelated files are ignored."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-
-    def __iter__(self) -> Iterator[Cid]:
-        for name in sorted(os.listdir(self.path)):  # noqa: PTH208  paths are slow
-            with contextlib.suppress(InvalidCidError):
-                yield _parse_name(name)
-
-    def __contains__(self, cid: Cid) -> bool:
-        return (self.path / str(cid)).exists()
-
-    def add(self, cid: Cid) -> None:
-        (self.path / str(cid)).touch()
-        filesystem.sync_directory(self.path)
-
-    def discard(self, cid: Cid) -> None:
-        if cid in self:
-            filesystem.remove(self.path / str(cid))
-            filesystem.sync_directory(self.path)
-
-
 class BlockStore:
     """An on-disk block store that is safe to share between threads and processes.
 
@@ -98,11 +73,10 @@ class BlockStore:
         self._blocks = self.directory / "blocks"
         self._quarantine = self.directory / "quarantine"
         self._tmp = self.directory / "tmp"
-        self._pins = _CidFolder(self.directory / "pins")
-        self._public = _CidFolder(self.directory / "public")
+        self._pins = self.directory / "pins"
         self._measured: dict[Path, tuple[float, Usage]] = {}
         try:
-            for part in (self._blocks, self._quarantine, self._tmp, self._pins.path, self._public.path):
+            for part in (self._blocks, self._quarantine, self._tmp, self._pins):
                 part.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise StorageError(
@@ -239,7 +213,8 @@ class BlockStore:
             missing = self.missing(self.walk(cid))
             if missing:
                 raise BlockNotFoundError(f"{cid} is incomplete: block {missing[0]} is missing", remedy="fetch it first")
-            self._pins.add(cid)
+            (self._pins / str(cid)).touch()
+            filesystem.sync_directory(self._pins)
 
     def unpin(self, cid: Cid) -> None:
         """Remove a pin.
@@ -248,9 +223,13 @@ class BlockStore:
             NotPinnedError: `cid` is not pinned.
         """
         with self._locked():
-            if cid not in self._pins:
+            if not self.is_pinned(cid):
                 raise NotPinnedError(f"{cid} is not pinned")
-            self._pins.discard(cid)
+            self._remove_pin(cid)
+
+    def _remove_pin(self, cid: Cid) -> None:
+        filesystem.remove(self._pins / str(cid))
+        filesystem.sync_directory(self._pins)
 
     def discard(self, *cids: Cid) -> int:
         """Unpin DAGs, delete their blocks unless they are pinned, and return the bytes freed.
@@ -260,8 +239,8 @@ class BlockStore:
         removed = 0
         with self._locked():
             # Unpin first. Otherwise two incomplete pins would block each other's removal.
-            for cid in cids:
-                self._pins.discard(cid)
+            for cid in filter(self.is_pinned, cids):
+                self._remove_pin(cid)
             live = self._live_digests()
             # Delete children before parents, so that the remaining blocks are reachable after a crash.
             for each in reversed([each for cid in cids for each in walk_dag(cid, self._available_links)]):
@@ -270,18 +249,6 @@ class BlockStore:
                     filesystem.remove(self._path(each.digest))
         return removed
 
-    def mark_public(self, cid: Cid) -> None:
-        """Allow a stored DAG to be copied to the IPFS network for as long as it is stored. Does not pin."""
-        self._public.add(cid)
-
-    def is_public(self, cid: Cid) -> bool:
-        """Return whether `mark_public` has been called for this root."""
-        return cid in self._public
-
-    def public(self) -> set[Cid]:
-        """Return the public roots that are stored. Some of their descendants may be missing."""
-        return {cid for cid in self._public if self.has(cid)}
-
     def changes(self) -> tuple[int, ...]:
         """Return a token that changes when any process updates the quarantine or the quota."""
         # Not the store's own folder: on Windows, every use of the lock creates and deletes a file there.
@@ -289,11 +256,15 @@ class BlockStore:
 
     def pins(self) -> set[Cid]:
         """Return the roots of the pinned DAGs."""
-        return set(self._pins)
+        roots = set()
+        for name in os.listdir(self._pins):  # noqa: PTH208  paths are slow
+            with contextlib.suppress(InvalidCidError):  # an unrelated file
+                roots.add(_parse_name(name))
+        return roots
 
     def is_pinned(self, cid: Cid) -> bool:
         """Return whether `cid` is one of `pins`."""
-        return cid in self._pins
+        return (self._pins / str(cid)).exists()
 
     def walk(self, root: Cid) -> Iterator[Cid]:
         """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
@@ -332,9 +303,6 @@ class BlockStore:
                 is_garbage = path.name not in live and path.stat().st_mtime <= cutoff
                 if is_garbage and filesystem.discard(path):
                     removed.append(path.name)
-            for root in self._public:
-                if root.digest.hex() not in live and not self.has(root):
-                    self._public.discard(root)
         for path in self._tmp.iterdir():
             with contextlib.suppress(FileNotFoundError):  # its writer has just finished
                 if time.time() - path.stat().st_mtime >= ABANDONED_SECONDS:
@@ -356,7 +324,7 @@ class BlockStore:
     def incomplete_pins(self, among: Iterable[Cid] | None = None) -> list[Cid]:
         """Return the pins that have missing blocks, of all pins or of those `among` some roots."""
         incomplete = []
-        for root in self.pins() if among is None else filter(self._pins.__contains__, among):
+        for root in self.pins() if among is None else filter(self.is_pinned, among):
             try:
                 complete = all(self.has(cid) for cid in self.walk(root))
             except StorageError:

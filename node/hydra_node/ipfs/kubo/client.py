@@ -251,14 +251,14 @@ class IpfsClient:
 
     # Pins
 
-    def pin(self, cid: Cid, *, max_bytes: int = 0, name: str = "", timeout: float | None = None) -> None:
+    def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
         """Pin content recursively, fetching any missing blocks.
 
         The embedded node raises TooLargeError if the distinct blocks exceed `max_bytes`, or are too many for their
-        size, however many of them it had before. Only Kubo records the pin's `name`.
+        size, however many of them it had before.
         """
         timer = _StallTimer(cid, self._seconds(timeout))
-        options = self._options(timeout, {"progress": "true", "max-bytes": str(max_bytes), "name": name}, streamed=True)
+        options = self._options(timeout, {"progress": "true", "max-bytes": str(max_bytes)}, streamed=True)
         pinned = False
         blocks = 0
         with (
@@ -274,11 +274,6 @@ class IpfsClient:
         if not pinned:
             raise StorageUnavailableError(f"pin {cid}: the storage node did not confirm the pin")
 
-    def publish(self, cid: Cid) -> None:
-        """Mark stored content as public, so that a node with a Kubo daemon copies it there in the background."""
-        with self._connection(f"publish {cid}") as kubo:
-            kubo._client.request("/routing/provide", (str(cid),), **self._options())
-
     def unpin(self, cid: Cid) -> None:
         """Remove a pin, allowing garbage collection.
 
@@ -287,12 +282,6 @@ class IpfsClient:
         """
         with self._connection(f"unpin {cid}") as kubo:
             kubo.pin.rm(str(cid), **self._options())
-
-    def named_pins(self, part: str) -> dict[str, str]:
-        """Return the names of Kubo's recursive pins that contain `part`, by CID. Hydra may not support those CIDs."""
-        with self._connection("pin ls") as kubo:
-            pins = kubo.pin.ls(type="recursive", **self._options(query={"name": part})).as_json().get("Keys") or {}
-        return {cid: pin.get("Name", "") for cid, pin in pins.items()}
 
     def version(self) -> str:
         """Return the node's version. Also useful as a health check."""

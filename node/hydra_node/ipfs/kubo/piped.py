@@ -117,7 +117,7 @@ class PipedClient(IpfsClient):
     def put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
         _ask(_Put(codec, list(blocks.values())))
 
-    def pin(self, cid: Cid, *, max_bytes: int = 0, name: str = "", timeout: float | None = None) -> None:
+    def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
         _ask(_Pin(bytes(cid)))
 
 

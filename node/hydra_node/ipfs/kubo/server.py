@@ -57,7 +57,6 @@ class KuboRpcServer:
         app.router.add_post("/api/v0/block/put", self._block_put)
         app.router.add_post("/api/v0/pin/add", self._pin_add)
         app.router.add_post("/api/v0/pin/rm", self._pin_rm)
-        app.router.add_post("/api/v0/routing/provide", self._routing_provide)
         app.router.add_post("/api/v0/version", self._version)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
         await self._runner.setup()
@@ -147,10 +146,6 @@ class KuboRpcServer:
         cid = _argument(request)
         await to_store_thread(self._store.unpin, cid)
         return web.json_response({"Pins": [str(cid)]})
-
-    async def _routing_provide(self, request: web.Request) -> web.StreamResponse:
-        await to_store_thread(self._store.mark_public, _argument(request))
-        return web.json_response({})
 
 
 def _argument(request: web.Request) -> Cid:

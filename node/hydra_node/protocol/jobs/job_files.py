@@ -100,15 +100,6 @@ def _pin_checked(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str
     ipfs.pin(cid, max_bytes=max_bytes)
 
 
-def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
-    """Mark a job's dataset and program as public, unless it has ended. Blocking; raises StorageError."""
-    if client.escrow.job(job_id).ended_at:  # the sponsor may have deleted them since
-        return
-    spec, _ = load_spec(client, ipfs, job_id)
-    ipfs.publish(Cid.parse(spec.dataset))
-    ipfs.publish(Cid.parse(spec.program))
-
-
 def swarm_id(client: ChainClient, job_id: int, launch: int) -> bytes:
     """Return the 32-byte ID of a launch's swarm. Every signature covers it, so none is valid in another launch."""
     name = f"hydra-swarm:{client.deployment.chain_id}:{client.training.address.lower()}:{job_id}:{launch}"
@@ -190,7 +181,6 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         pin_result(ipfs, Cid.parse(document), tag)
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin(ipfs, checkpoint, checkpoint_limit(spec), tag, "model")
-        ipfs.publish(checkpoint)
         size = sum(file.size for file in program_files(ipfs, spec))
         pin(ipfs, Cid.parse(spec.program), with_links(size), tag, "program")
 

@@ -201,8 +201,6 @@ class Submitter:
     async def _deliver(self, submission: int, opening: Opening) -> int:
         if not self._is_revealed(submission):
             submission = await self._reveal(submission, opening)
-        # Not before the reveal, when others could still commit to a copy.
-        await asyncio.to_thread(self._host.store.mark_public, Cid.parse(opening.cid))
         return submission
 
     async def _collect(self, submission: int) -> Scored:
@@ -446,7 +444,6 @@ def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0)
         if opening.commitment in due:
             opening.reveal(client, due[opening.commitment])
             history.refresh()  # or the next call would try again
-            host.store.mark_public(Cid.parse(opening.cid))
 
 
 def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> None:

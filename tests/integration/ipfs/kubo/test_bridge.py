@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
+from hydra_node import Client, Config
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.bridge import copy_to_kubo
 from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.host import Host
@@ -59,37 +61,30 @@ async def test_a_published_dataset_is_read_through_kubo(kubo: Kubo, tmp_path: Pa
         dataset = await asyncio.to_thread(
             importing.create, host.ipfs, str(tmp_path / "photos"), ReadOptions(), license_name="none", report=print
         )
-        await asyncio.to_thread(host.ipfs.publish, dataset)
+        await asyncio.to_thread(copy_to_kubo, host.store, dataset, kubo.api)
     # The manifest and its shards are now in Kubo, where a node without peers finds them.
     async with Host.start(tmp_path / "reader", ipfs_api=kubo.api) as reader:
         assert len(await asyncio.to_thread(lambda: list(sharded.open_dataset(reader.ipfs, dataset)))) == 80
 
 
 @pytest.mark.smoke
-async def test_only_public_content_is_published_and_user_pins_stay(kubo: Kubo, tmp_path: Path) -> None:
-    users = added(kubo, tmp_path / "file")
+async def test_only_what_the_user_publishes_reaches_kubo(kubo: Kubo, tmp_path: Path) -> None:
+    client = Client(Config(home=tmp_path, data_dir=tmp_path / "bridge", ipfs_api=kubo.api))
     async with Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as host:
         private, public = [await asyncio.to_thread(host.ipfs.add, text) for text in (b"private", b"public")]
-        await asyncio.to_thread(host.ipfs.pin, users)
-        kubo.run("pin", "add", "--name", f"hydra-node/{host.peer_id}/{users}", str(users))
-        for cid in (public, users):
-            await asyncio.to_thread(host.ipfs.publish, cid)
+        await asyncio.to_thread(client.storage.publish, str(public))
     kubo.run("repo", "gc", "-q")
     assert kubo.run("--offline", "cat", str(public)) == "public"
-    async with Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as host:
-        host.store.discard(public, users)
-        await eventually(lambda: str(public) not in kubo.pinned(), "the pin's removal", 60)
     assert str(private) not in kubo.run("refs", "local")
-    assert str(users) in kubo.run("pin", "ls", "-q", "--type=recursive")
 
 
-async def test_a_hosted_networks_data_never_reaches_kubo(kubo: Kubo, tmp_path: Path) -> None:
+async def test_a_hosted_network_never_asks_kubo(kubo: Kubo, tmp_path: Path) -> None:
+    cid = added(kubo, tmp_path / "file")
     identity = Identity.generate()
     options = PeerOptions(membership=Membership(identity.peer_id, Identity.generate()))
     async with Host.start(tmp_path, identity=identity, options=options, ipfs_api=kubo.api) as host:
-        cid = await asyncio.to_thread(host.ipfs.add, b"only for the class")
-        await asyncio.to_thread(host.ipfs.publish, cid)
-    assert str(cid) not in kubo.run("refs", "local")
+        with pytest.raises(ContentNotFoundError):
+            await host.fetch(cid, timeout=2)
 
 
 async def test_outage_is_reported_and_retried(kubo: Kubo, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -101,10 +96,8 @@ async def test_outage_is_reported_and_retried(kubo: Kubo, tmp_path: Path, caplog
     ):
         cid = await asyncio.to_thread(peer.ipfs.add, b"from a peer")
         await host.fetch(cid)
-        host.store.mark_public(cid)
         waiting = asyncio.create_task(host.fetch(in_kubo, timeout=120))
         await eventually(lambda: "Kubo is unavailable" in caplog.text, "the warning", 60)
         await asyncio.to_thread(kubo.start)
         await waiting
-        await eventually(lambda: str(cid) in kubo.pinned(), "the publication", 60)
     assert "available again" in caplog.text

@@ -149,7 +149,6 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
         report(Note(f"{doubts}; to decide, run: {client.command(f'campaign review {campaign}')}"))
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
-    await asyncio.to_thread(host.store.mark_public, cid)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')}" + (" and the reference" if manifest.reference else "")
     if scores is None:
         text += (

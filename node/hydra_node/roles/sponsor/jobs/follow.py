@@ -22,7 +22,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.certified_head import Certification, certified_head_of
-from hydra_node.protocol.jobs.job_files import pin_model, publish_inputs
+from hydra_node.protocol.jobs.job_files import pin_model
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.learning_curve import SCALE
 from hydra_node.protocol.terms import Offer, check_training
@@ -73,7 +73,7 @@ async def resume(session: Session, report: Listener, number: int, delivery: Mode
 
 
 async def follow(session: Session, host: Host, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
-    """Publish a job's inputs and serve them until it has ended. Show how it learns, and deliver and store its model.
+    """Serve a job's inputs until it has ended. Show how it learns, and deliver and store its model.
 
     Without a `delivery`, return once validators hold the inputs, and leave the rest to a background node.
     """
@@ -92,9 +92,6 @@ async def follow(session: Session, host: Host, report: Listener, number: int, de
 async def _serve(session: Session, host: Host, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
     """Do the part of `follow` that comes before the job's end. Safe to repeat."""
     client = session.signer
-    job = await asyncio.to_thread(client.escrow.job, number)
-    if job.sponsor == client.address:
-        await asyncio.to_thread(publish_inputs, client, host.ipfs, number)
     tracker = await asyncio.to_thread(CurveTracker.of, client, host, session.config.home, number)
     await serve_inputs(session, number, report, wait=delivery is not None)
     if tracker and tracker.spec.validation_split:
