@@ -5,7 +5,7 @@ from pathlib import Path
 from unittest.mock import MagicMock
 
 from hydra_node import Client, Config
-from hydra_node.dashboard.reviews import ReviewDesk
+from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.tasks import TaskRunner
 from hydra_node.system.filesystem import private_directory
@@ -15,7 +15,7 @@ KEY = "the-key-of-a-test"
 WITH_KEY = {"Authorization": f"Bearer {KEY}"}
 
 
-def chainless_dashboard(home: Path, reviews: ReviewDesk | None = None, rpc: str = "") -> Dashboard:
+def chainless_dashboard(home: Path, reviews: ReviewApi | None = None, rpc: str = "") -> Dashboard:
     """Return a dashboard that shows `snapshot`, and whose tasks are in `home/tasks`."""
     config = Config(home=home, rpc=rpc)
     watcher = MagicMock(looking=lambda overview: contextlib.nullcontext(snapshot()))

@@ -38,7 +38,7 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
     Attributes:
         needs_host: Whether the action would spend money on a public chain, and is therefore refused there.
         request_id: A random name for this one request, so that a repetition finds the job that it has opened.
-            `Train` has the name of its plan, and thereby that plan's data.
+            `StartJob` has the name of its plan, and thereby that plan's data.
     """
 
     needs_host: ClassVar[bool] = True
@@ -102,7 +102,7 @@ def _uploaded(folder: Path, field: str) -> str:
     return str(entries[0] if len(entries) == 1 else parent)
 
 
-class Collect(PageAction, tag="collect"):
+class CreateCampaign(PageAction, tag="collect"):
     """Open a campaign for recordings of the uploaded `prompts`, or for more items like the uploaded `reference`.
 
     A campaign cannot be changed, so a warning about its file stops this action unless it `accepts_warnings`.
@@ -146,11 +146,11 @@ class PlanJob(PageAction, tag="plan"):
 
     @property
     def task_name(self) -> str:
-        return "train"  # shared with `Train`, which thereby finds the uploaded file
+        return "train"  # shared with `StartJob`, which thereby finds the uploaded file
 
     @property
     def copied_campaign(self) -> int | None:
-        return None if isinstance(self, Train) else self.campaign
+        return None if isinstance(self, StartJob) else self.campaign
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         return {"plan": msgspec.to_builtins(client.plan_job(self._request(client, folder, AUTO_MODEL, None)))}
@@ -173,7 +173,7 @@ class PlanJob(PageAction, tag="plan"):
         )
 
 
-class Train(PlanJob, tag="train"):
+class StartJob(PlanJob, tag="train"):
     """Open the job that was planned, with the `model` and the `epochs` of one of the plan's choices."""
 
     model: str = AUTO_MODEL
@@ -183,7 +183,7 @@ class Train(PlanJob, tag="train"):
         return {"job": client.create_job(self._request(client, folder, self.model, self.epochs)).number}
 
 
-class LendComputer(PageAction, tag="volunteer"):
+class StartVolunteer(PageAction, tag="volunteer"):
     """Let this computer train in the background."""
 
     def run(self, client: Client, _folder: Path) -> dict[str, Any]:
@@ -249,7 +249,7 @@ class ExportDataset(_OnOneJob, tag="dataset"):
         return {"items": count, "withdrawals": withdrawals}
 
 
-class Compare(_OnOneJob, tag="compare"):
+class CompareJobs(_OnOneJob, tag="compare"):
     """Score an `earlier` job's model and this job's on the rows that this job has held out."""
 
     earlier: Number
@@ -297,4 +297,4 @@ def _archive(client: Client, folder: Path) -> None:
             archive.write(path, path.relative_to(folder.parent))
 
 
-AnyAction = Collect | PlanJob | Train | LendComputer | ExportModel | ExportDataset | Compare | Predict
+AnyAction = CreateCampaign | PlanJob | StartJob | StartVolunteer | ExportModel | ExportDataset | CompareJobs | Predict

@@ -41,7 +41,7 @@ def overview(view: ChainView) -> dict[str, Any]:
     jobs = _latest(view, view.projection.trainings, MAX_JOBS)
     campaigns = _latest(view, view.projection.campaigns, MAX_CAMPAIGNS)
     return {
-        "jobs": [_status(view, number) | training.row(view, number) for number in jobs],
+        "jobs": [_status(view, number) | training.describe_summary(view, number) for number in jobs],
         "scored_jobs": training.scored_jobs(view),
         "campaigns": [_status(view, number) | _campaign_row(view, number) for number in campaigns],
     }
@@ -57,13 +57,17 @@ def _latest(view: ChainView, numbers: Iterable[int], count: int) -> list[int]:
 def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
     """Return the page of a training job or a campaign, or None if there is no such job."""
     if number in view.projection.trainings:
-        return _status(view, number) | training.details(view, number) | {"scored_jobs": training.scored_jobs(view)}
+        return (
+            _status(view, number)
+            | training.describe_details(view, number)
+            | {"scored_jobs": training.scored_jobs(view)}
+        )
     if number in view.projection.campaigns:
         return _status(view, number) | _campaign_row(view, number) | _campaign_details(view, number)
     return None
 
 
-def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
+def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
     """Return what this machine's trainers are doing, and what its wallets have earned by training."""
     earnings = earnings_of(view.history, view.wallets, status.trainers)
     return {
@@ -76,7 +80,7 @@ def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
     }
 
 
-def task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
+def describe_task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
     """Return a task's status, and under the key `action` the fields of its form."""
     described = msgspec.structs.asdict(status) | {"action": action}
     if outcome := status.result.get("outcome"):
@@ -91,7 +95,7 @@ def model_inputs(export: Path) -> dict[str, Any]:
     return {"inputs": inputs, "input_columns": with_role(recipe.columns, "input") if recipe else []}
 
 
-def choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[dict[str, Any]]:
+def describe_choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[dict[str, Any]]:
     """Return the quick and the overnight choice for some `computers`, if the task with this `status` has a plan."""
     if status is None or "plan" not in status.result:
         return []

@@ -41,7 +41,7 @@ class _Selection(msgspec.Struct, forbid_unknown_fields=True):
 
 
 @dataclass(frozen=True)
-class ReviewDesk:
+class ReviewApi:
     """Serves the campaigns whose sponsor is among the local `wallets`. `names` says who is behind each address.
 
     `on_change` is called with a campaign's number after each decision about it. It may block.

@@ -18,9 +18,9 @@ from hydra_node.client.client import Client
 from hydra_node.dashboard import commands, pages, uploads
 from hydra_node.dashboard.actions import AnyAction, PageAction
 from hydra_node.dashboard.group import describe_group
-from hydra_node.dashboard.reviews import ReviewDesk
+from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner
-from hydra_node.dashboard.view import Watcher
+from hydra_node.dashboard.view import ChainWatcher
 from hydra_node.errors import HydraError
 from hydra_node.hosting.network import HostedNetwork
 from hydra_node.system import filesystem
@@ -42,7 +42,7 @@ _HEADERS = {
 class Dashboard(WebServer):
     """The dashboard's web application, which acts as the `client` for whoever shows the `key`."""
 
-    def __init__(self, client: Client, watcher: Watcher, runner: TaskRunner, reviews: ReviewDesk, key: str) -> None:
+    def __init__(self, client: Client, watcher: ChainWatcher, runner: TaskRunner, reviews: ReviewApi, key: str) -> None:
         self._client = client
         self._network = HostedNetwork(client)
         self._watcher = watcher
@@ -82,11 +82,12 @@ class Dashboard(WebServer):
         # The tasks come first. One that has opened a job is then never seen before the chain has that job.
         found = self._runner.tasks()
         tasks = {
-            name: pages.task(action, status) | self._download_of(task) for name, (task, action, status) in found.items()
+            name: pages.describe_task(action, status) | self._download_of(task)
+            for name, (task, action, status) in found.items()
         }
-        with self._watcher.looking(overview=not job) as view:
+        with self._watcher.snapshot(overview=not job) as view:
             if path == "/machine":
-                page: dict[str, Any] | None = pages.machine(view, self._client.volunteer.status())
+                page: dict[str, Any] | None = pages.describe_machine(view, self._client.volunteer.status())
             else:
                 page = pages.job_page(view, int(job)) if job else pages.overview(view)
             chain = {"id": view.chain_id, "now": view.now, "currency": view.currency, "is_hosted": view.is_hosted}
@@ -96,7 +97,7 @@ class Dashboard(WebServer):
         def describe() -> dict[str, Any]:
             group = describe_group(self._client, self._network, with_members="members" in request.query)
             status = SavedTask(self._runner.folder / "train").status()
-            return group | {"choices": pages.choices(status, group["computers"])}
+            return group | {"choices": pages.describe_choices(status, group["computers"])}
 
         async with self._client_in_use:
             return json_response(await asyncio.to_thread(describe))

@@ -14,13 +14,13 @@ from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
-from hydra_node.dashboard.actions import ExportDataset, ExportModel, LendComputer
+from hydra_node.dashboard.actions import ExportDataset, ExportModel, StartVolunteer
 from hydra_node.dashboard.group import own_trainer_state
-from hydra_node.dashboard.reviews import ReviewDesk
+from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState
 from hydra_node.dashboard.training import is_trained
-from hydra_node.dashboard.view import Watcher
+from hydra_node.dashboard.view import ChainWatcher
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
 from hydra_node.gateway.server import listen_url, load_certificate
@@ -68,10 +68,10 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
         async with contextlib.AsyncExitStack() as stack:
             host = await stack.enter_async_context(WalletNode(session).guest(chain))
             chain.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
-            watcher = stack.enter_context(contextlib.closing(Watcher(chain, host.ipfs, wallets, home)))
+            watcher = stack.enter_context(contextlib.closing(ChainWatcher(chain, host.ipfs, wallets, home)))
             runner = TaskRunner(folder, session.config.environment())
             stack.enter_context(runner.running())
-            reviews = ReviewDesk(ReviewStore.of(home, chain), wallets, watcher.names, runner.expire)
+            reviews = ReviewApi(ReviewStore.of(home, chain), wallets, watcher.names, runner.expire)
             server = Dashboard(client, watcher, runner, reviews, key)
             async with server.running(address, port, tls) as chosen:
                 url = f"{listen_url(address, chosen, secure=tls is not None)}#key={key}"
@@ -82,12 +82,14 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
     return session.start(serve, daemon=chain)
 
 
-async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher, client: Client, until: Callable[[], bool]) -> None:
+async def _keep_tasks_going(
+    runner: TaskRunner, watcher: ChainWatcher, client: Client, until: Callable[[], bool]
+) -> None:
     """Resume interrupted tasks, and export each job that the page has started, whether or not the page is open."""
     # If the page has lent this computer, a restart must not leave a job waiting for it all night.
-    lending = SavedTask(runner.folder / LendComputer().task_name)
+    lending = SavedTask(runner.folder / StartVolunteer().task_name)
     if lending.is_done:
-        runner.start(LendComputer())
+        runner.start(StartVolunteer())
     while not until():
         try:
             runner.resume_interrupted()
@@ -101,17 +103,17 @@ async def _keep_tasks_going(runner: TaskRunner, watcher: Watcher, client: Client
         await asyncio.sleep(TASK_CHECK_SECONDS)
 
 
-def _expire_withdrawn(runner: TaskRunner, watcher: Watcher) -> None:
+def _expire_withdrawn(runner: TaskRunner, watcher: ChainWatcher) -> None:
     """Delete each download of a dataset from which somebody has withdrawn since it was prepared."""
     for _, action, status in runner.tasks().values():
         if isinstance(action, ExportDataset) and status.state is TaskState.DONE:
-            with watcher.looking(overview=True) as view:
+            with watcher.snapshot(overview=True) as view:
                 withdrawals = len(view.history.find(Revoked, job_id=action.number))
             if withdrawals > status.result.get("withdrawals", 0):
                 runner.expire(action.number)
 
 
-def _due_exports(runner: TaskRunner, watcher: Watcher) -> list[ExportModel]:
+def _due_exports(runner: TaskRunner, watcher: ChainWatcher) -> list[ExportModel]:
     """Return the exports to start: the first when training is over, and another when the job's audit is final."""
     due = []
     for _, action, status in runner.tasks().values():
@@ -120,7 +122,7 @@ def _due_exports(runner: TaskRunner, watcher: Watcher) -> list[ExportModel]:
         is_waiting = status.state is TaskState.WAITING
         if not is_waiting and (action.has_job_ended or status.result.get("is_final")):
             continue
-        with watcher.looking(overview=True) as view:
+        with watcher.snapshot(overview=True) as view:
             job = view.projection.jobs.get(action.number)
             if job and (job.ended_at or (is_waiting and is_trained(view, action.number))):
                 due.append(ExportModel(number=action.number, has_job_ended=bool(job.ended_at)))

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction, Predict, Train
+from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction, Predict, StartJob
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.system import filesystem, supervisor
@@ -171,7 +171,7 @@ class TaskRunner:
             supervisor.stop(task.worker_file)
         elif status and status.state is TaskState.RUNNING:
             raise HydraError("this is already under way", remedy="wait for it, or cancel it")
-        if not isinstance(action, Train):
+        if not isinstance(action, StartJob):
             action = msgspec.structs.replace(action, request_id=secrets.token_hex(8))
         elif not task.has_plan(action.request_id):  # a second tab would open a second job, or one on other data
             raise HydraError("this plan has been started or replaced meanwhile", remedy="make a new one")

@@ -37,7 +37,7 @@ _PACE_SEGMENTS = 10  # from which the end of training is extrapolated
 _NO_RESULT = SettlementDocument([])
 
 
-def row(view: ChainView, number: int) -> dict[str, Any]:
+def describe_summary(view: ChainView, number: int) -> dict[str, Any]:
     """Return a job's title, progress, spend and validation score."""
     spec = _spec(view, number)
     head = certified_head_of(view.history, number)
@@ -72,7 +72,7 @@ def is_trained(view: ChainView, number: int) -> bool:
     return is_over and step in view.run_of(number).checkpoints.steps()
 
 
-def details(view: ChainView, number: int) -> dict[str, Any]:
+def describe_details(view: ChainView, number: int) -> dict[str, Any]:
     """Return the sections of a training job's page."""
     terms = view.projection.trainings[number]
     spec = _spec(view, number)
@@ -88,7 +88,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
     curve = view.run_of(number).curve()
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
     return {
-        **row(view, number),
+        **describe_summary(view, number),
         "curves": _curves(curve, final, sampled, terms.steps),
         "audits": {
             "final": audited is final,

@@ -62,7 +62,7 @@ class ChainView:
         return self.names.get(account) or self.wallets.get(account) or f"{account[:6]}…{account[-4:]}"
 
 
-class Watcher:
+class ChainWatcher:
     """Follows the chain for the dashboard. `wallets` names the local wallets by address; `home` has the evaluations."""
 
     def __init__(
@@ -88,7 +88,7 @@ class Watcher:
         return dict(rpc.request(greeting.NAMES)) if rpc.host_key else {}
 
     @contextlib.contextmanager
-    def looking(self, *, overview: bool) -> Iterator[ChainView]:
+    def snapshot(self, *, overview: bool) -> Iterator[ChainView]:
         """Read the chain for the overview or for one job's page, and keep other threads from advancing it. Blocking."""
         client = self._client
         with self._lock:

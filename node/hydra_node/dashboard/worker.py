@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, Collect, ExportModel, Train
+from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, CreateCampaign, ExportModel, StartJob
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
@@ -58,7 +58,7 @@ def run(task: SavedTask) -> None:
 
     def confirm(_question: str) -> bool:
         has_warnings = any("warning" in note.lower() for note in status.notes)
-        if has_warnings and isinstance(action, Collect) and not action.accepts_warnings:
+        if has_warnings and isinstance(action, CreateCampaign) and not action.accepts_warnings:
             status.result = {"has_warnings": True}
             raise HydraError("nothing has started yet", remedy="read the warnings below, and mend the file or go on")
         return True  # the button was the answer
@@ -76,7 +76,7 @@ def run(task: SavedTask) -> None:
         status.columns = error.columns[:MAX_COLUMNS] if isinstance(error, InvalidDataError) else ()
         status.state = TaskState.FAILED
     else:
-        if isinstance(action, Train):  # so that the result is ready when the organizer comes back in the morning
+        if isinstance(action, StartJob):  # so that the result is ready when the organizer comes back in the morning
             export = ExportModel(number=result["job"])
             SavedTask(task.folder.parent / export.task_name).save(export, TaskState.WAITING)
         status.result = result

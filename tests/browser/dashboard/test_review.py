@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
-from hydra_node.dashboard.reviews import ReviewDesk
+from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.dashboards import KEY, chainless_dashboard
@@ -57,7 +57,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     ledger.write(
         f"UPDATE items SET moderation = ?, personal_data = ? WHERE submission = {2**32 + 1} AND item = ?", flags
     )
-    server = chainless_dashboard(folder, ReviewDesk(ledger, lambda: [sponsor], dict))
+    server = chainless_dashboard(folder, ReviewApi(ledger, lambda: [sponsor], dict))
     background = Background()
     try:
         with background.entered(server.running("127.0.0.1", 0)) as port, sync_playwright() as playwright:

@@ -14,7 +14,7 @@ import pytest
 
 from hydra_node import Client, Config
 from hydra_node.daemon import pause
-from hydra_node.dashboard import opening
+from hydra_node.dashboard import launcher
 from hydra_node.dashboard.actions import OUTPUT, ExportDataset
 from hydra_node.dashboard.tasks import SavedTask, TaskState
 from tests.support.dashboards import KEY, WITH_KEY, chainless_dashboard
@@ -118,9 +118,9 @@ async def test_nothing_is_spent_on_a_public_chain(fetch: Fetch, tmp_path: Path) 
 def test_the_browser_is_not_given_the_key_as_an_argument(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     opened: list[str] = []
     monkeypatch.setenv("DISPLAY", ":0")
-    monkeypatch.setattr(opening, "_SNAP_BROWSERS", ())
+    monkeypatch.setattr(launcher, "_SNAP_BROWSERS", ())
     monkeypatch.setattr("webbrowser.open", opened.append)
-    opening.open_in_browser(f"http://127.0.0.1:1/#key={KEY}", tmp_path)
+    launcher.open_in_browser(f"http://127.0.0.1:1/#key={KEY}", tmp_path)
     [file] = tmp_path.iterdir()
     assert opened == [file.as_uri()] and KEY in file.read_text() and file.stat().st_mode & 0o077 == 0
 

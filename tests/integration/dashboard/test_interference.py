@@ -12,7 +12,7 @@ import pytest
 
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.dashboard import service
-from hydra_node.dashboard.actions import OUTPUT, ExportDataset, PlanJob, Predict, Train
+from hydra_node.dashboard.actions import OUTPUT, ExportDataset, PlanJob, Predict, StartJob
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.system import supervisor
@@ -36,12 +36,12 @@ def finish(task: SavedTask, **result: object) -> None:
     task.save_status(TaskStatus(state=TaskState.DONE, result=result))
 
 
-def plan(runner: TaskRunner, campaign: int) -> Train:
+def plan(runner: TaskRunner, campaign: int) -> StartJob:
     """Make a plan, and return what its button sends."""
     runner.start(PlanJob(campaign=campaign))
     task, action, _ = runner.tasks()["train"]
     finish(task, plan={"message": ""})
-    return Train(campaign=campaign, request_id=action.request_id)
+    return StartJob(campaign=campaign, request_id=action.request_id)
 
 
 def prepare_download(runner: TaskRunner, campaign: int) -> SavedTask:

@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.client.client import Client
-from hydra_node.dashboard.reviews import ReviewDesk
+from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.session.config import Config
@@ -32,7 +32,7 @@ async def test_who_can_see_submissions_and_drop_it(tmp_path: Path, case: str) ->
     review = Review(deliver(ledger, rows, ".", sponsor=sponsor), ledger)
     session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
     changed: list[int] = []
-    desk = ReviewDesk(ledger, session.wallet_names, dict, changed.append)
+    desk = ReviewApi(ledger, session.wallet_names, dict, changed.append)
     async with chainless_dashboard(tmp_path, desk).running("127.0.0.1", 0) as port:
         url = f"http://127.0.0.1:{port}"
         async with aiohttp.ClientSession(url, headers={"Origin": url}) as http:

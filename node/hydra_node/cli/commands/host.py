@@ -11,7 +11,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.output import Output, stop_spinner
 from hydra_node.client.client import Client
-from hydra_node.dashboard.opening import open_in_browser
+from hydra_node.dashboard.launcher import open_in_browser
 from hydra_node.errors import InvalidOptionError
 from hydra_node.hosting.folder import HostOptions
 from hydra_node.hosting.network import (

@@ -1,7 +1,7 @@
 // The Collect page, which opens a campaign, and the parts of a campaign's page on a hosted network.
 
 import { command, startTask } from "./api.js";
-import { at, bdi, buttonBar, h, nothing, panel, table, tile, update } from "./dom.js";
+import { at, bdi, buttonBar, h, hint, panel, table, tile, update } from "./dom.js";
 import { count, duration, hours, size } from "./format.js";
 import { campaignList } from "./overview.js";
 import { button, progress, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
@@ -74,7 +74,7 @@ export function campaignActions({ number, is_open: isOpen, can_review: canReview
 
 /** Create the tables of what each person and each group has given. Those who share a code are a group too. */
 export function contributionTables({ has_recordings: hasRecordings, people, groups }, everybody) {
-  if (people.length === 0) return panel("By person", nothing("Nothing has come yet. It appears here as it arrives."));
+  if (people.length === 0) return panel("By person", hint("Nothing has come yet. It appears here as it arrives."));
   const codes = new Map(everybody.map((each) => [each.name, each.invitation]));
   const byCode = Map.groupBy(people, (each) => codes.get(each.name));
   byCode.delete(undefined); // members who gave from a computer

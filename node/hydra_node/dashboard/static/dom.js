@@ -71,7 +71,7 @@ export const bdi = (text) => h("bdi", {}, text);
 /** Create a section that opens on a click. With an `id`, it stays open when `show` draws it again. */
 export const disclosure = (id, title, ...body) => h("details", { id }, h("summary", {}, title), body);
 
-export const nothing = (text) => h("p", { class: "quiet" }, text);
+export const hint = (text) => h("p", { class: "quiet" }, text);
 export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2", {}, title), body);
 
 /** Create a key figure for a `tileList`. */

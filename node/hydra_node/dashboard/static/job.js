@@ -2,7 +2,7 @@
 
 import { command } from "./api.js";
 import { campaignActions, campaignTiles, contributionTables } from "./collect.js";
-import { at, bdi, buttonBar, facts, h, nothing, panel, show, table, tile, tileList, update } from "./dom.js";
+import { at, bdi, buttonBar, facts, h, hint, panel, show, table, tile, tileList, update } from "./dom.js";
 import { account, amount, count, isHosted, named, percent, phase } from "./format.js";
 import { outcome } from "./outcome.js";
 import { computersPanel, invitationPanel, volunteerButton, waitingPeople } from "./people.js";
@@ -108,7 +108,7 @@ function summary(page) {
   ];
   return [
     h("p", { class: "lead" }, origin),
-    title === null && nothing("Waiting for the description …"),
+    title === null && hint("Waiting for the description …"),
     ended && page.phase !== "settled" && facts(["ended because", ended]),
     !hasResult && tileList(page.kind === "training" ? tiles(page) : paidOrCollected(page)),
   ];
@@ -150,11 +150,11 @@ function audits({ final, error, false_steps: falseSteps, trainers, settled, rate
     isHosted()
       ? "Who has trained it"
       : ["Audits and pay ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
-    error && nothing(`The latest result is unavailable: ${error}`),
+    error && hint(`The latest result is unavailable: ${error}`),
     falseSteps.length > 0 && h("p", { class: "bad" }, warning),
-    trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
-    rate !== null && !isHosted() && nothing(bestEffort || certification(rate)),
-    nothing(
+    trainers.length ? table("Trainers", columns, trainers) : hint("No trainers have joined."),
+    rate !== null && !isHosted() && hint(bestEffort || certification(rate)),
+    hint(
       isHosted() ? `Samples are counted up to step ${count(settled)}.` : `Pay is settled for ${count(settled)} steps.`,
     ),
   );

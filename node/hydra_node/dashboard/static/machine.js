@@ -1,12 +1,12 @@
 // The page for this machine: what its trainers are doing or why not, and what they have earned.
 
 import { command } from "./api.js";
-import { buttonBar, facts, h, nothing, panel, paragraph, show, tile, tileList, update } from "./dom.js";
+import { buttonBar, facts, h, hint, panel, paragraph, show, tile, tileList, update } from "./dom.js";
 import { amount, capitalized, count, isHosted, size, when } from "./format.js";
 import { volunteerButton } from "./people.js";
 import { button } from "./tasks.js";
 
-const advice = (text, words) => nothing([text, " ", h("code", {}, `hydra-node ${words}`)]);
+const advice = (text, words) => hint([text, " ", h("code", {}, `hydra-node ${words}`)]);
 
 function controls(isRunning, paused, task, isHeldBack) {
   if (!isRunning)

@@ -1,6 +1,6 @@
 // A model's results on the sponsor's test set: by class and group, and against another model.
 
-import { bdi, h, nothing, panel, tile, tileList } from "./dom.js";
+import { bdi, h, hint, panel, tile, tileList } from "./dom.js";
 import { capitalized, count, short } from "./format.js";
 
 const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
@@ -19,7 +19,7 @@ export function outcome(results, title, ...summary) {
     title,
     tileList(tiles(results)),
     summary,
-    nothing(["Measured on this machine, on ", bdi(results.test), ". ", legend(results)]),
+    hint(["Measured on this machine, on ", bdi(results.test), ". ", legend(results)]),
     results.has_failed && h("p", { class: "bad" }, "Failed: the model gives the same answer for every row."),
     results.warnings.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     slices(results),
@@ -74,7 +74,7 @@ function slices(results) {
         h("thead", {}, h("tr", {}, heads)),
         h("tbody", {}, body),
       ),
-      omitted > 0 && nothing(`and ${count(omitted)} more, which job evaluate --json lists`),
+      omitted > 0 && hint(`and ${count(omitted)} more, which job evaluate --json lists`),
     ];
   });
 }

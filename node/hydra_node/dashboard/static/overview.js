@@ -1,6 +1,6 @@
 // The Overview page: an organizer's next step, and one row for each training job and campaign.
 
-import { at, h, nothing, table, update } from "./dom.js";
+import { at, h, hint, table, update } from "./dom.js";
 import { amount, count, isHosted, named, phase, until } from "./format.js";
 import { waitingPeople } from "./people.js";
 import { progressBar, validationMetric } from "./training.js";
@@ -62,7 +62,7 @@ function nextStep({ jobs, campaigns, scored_jobs: scored }) {
 
 export function overview({ page, group }) {
   const section = (heading, rows, list, command) => {
-    const none = nothing(["None yet. To create one, see ", h("code", {}, `hydra-node ${command} create --help`)]);
+    const none = hint(["None yet. To create one, see ", h("code", {}, `hydra-node ${command} create --help`)]);
     return (rows.length > 0 || !isHosted()) && [h("h2", {}, heading), rows.length > 0 ? list(rows) : none];
   };
   for (const step of at("steps").children) step.ariaCurrent = step.id === nextStep(page) ? "step" : null;

@@ -1,7 +1,7 @@
 // The People page of a hosted network: its codes, the people on phones, and the computers that can train.
 
 import { command, startTask } from "./api.js";
-import { at, bdi, buttonBar, disclosure, h, inlineRow, nothing, panel, paragraph, show, table, update } from "./dom.js";
+import { at, bdi, buttonBar, disclosure, h, hint, inlineRow, panel, paragraph, show, table, update } from "./dom.js";
 import { capitalized, count } from "./format.js";
 import { button, progress } from "./tasks.js";
 
@@ -82,7 +82,7 @@ export function waitingPeople(people) {
     { class: "panel attention" },
     h("h2", {}, names.length === 1 ? "One person waits for you" : `${count(names.length)} people wait for you`),
     paragraph(names.map((name, index) => [index > 0 && ", ", bdi(name)])),
-    nothing(
+    hint(
       "They can already give data. Once confirmed, they can also check recordings and lend a laptop. Anybody can scan the code twice, so first see that each name is a different person.",
     ),
     buttonBar(button("confirm-all", "Confirm all", () => command("confirm_people", { names }))),
@@ -152,9 +152,7 @@ export function computersPanel({ computers }, volunteering, members = []) {
   return panel(
     "Computers",
     table("Computers", [...COMPUTER_COLUMNS, ...(members.length > 0 ? memberColumns : [])], computers),
-    nothing(
-      "For speech, a confirmed person lends a laptop by opening their link on it, and pressing “Start computing”.",
-    ),
+    hint("For speech, a confirmed person lends a laptop by opening their link on it, and pressing “Start computing”."),
     volunteering,
   );
 }
@@ -182,7 +180,7 @@ export function people({ group, tasks }) {
       "People",
       everybody.length > 0
         ? table("People", PERSON_COLUMNS, everybody)
-        : nothing("Nobody has joined yet. Show them a code from below."),
+        : hint("Nobody has joined yet. Show them a code from below."),
     ),
   );
   update("people-computers", [computers, members, ownTrainer, tasks.volunteer], () =>

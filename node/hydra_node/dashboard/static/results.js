@@ -1,7 +1,7 @@
 // What a job has produced: the Results page, and on a job's page the download, the box to try it, and comparisons.
 
 import { startTask } from "./api.js";
-import { at, bdi, buttonBar, h, nothing, panel, paragraph, show, table, update } from "./dom.js";
+import { at, bdi, buttonBar, h, hint, panel, paragraph, show, table, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { change, figure, interval, outcome } from "./outcome.js";
 import { button, progress } from "./tasks.js";
@@ -32,7 +32,7 @@ const SCORE_COLUMNS = [
 function scoreTable(jobs, ...columns) {
   return [
     table("Results", [...SCORE_COLUMNS, ...columns], jobs),
-    nothing("Each job is tested on its own held-out data. Only a comparison on the same data shows which is better."),
+    hint("Each job is tested on its own held-out data. Only a comparison on the same data shows which is better."),
   ];
 }
 
@@ -78,8 +78,8 @@ export function modelPanel({ number, model: finalModel }, task) {
   const canPrepare = state !== "running" && !result.is_final;
   return panel(
     ["Model ", !finalModel && h("span", { class: "tag" }, "not final")],
-    state === "waiting" && nothing("When training ends, the model is tested and prepared here by itself."),
-    download && nothing("The download has the model, a description of it, and a script that runs it."),
+    state === "waiting" && hint("When training ends, the model is tested and prepared here by itself."),
+    download && hint("The download has the model, a description of it, and a script that runs it."),
     buttonBar(
       download && h("a", { class: "button", href: download.url }, `Download the model (${size(download.size)})`),
       canPrepare &&

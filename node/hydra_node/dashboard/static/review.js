@@ -2,7 +2,7 @@
 // #review/N?doubted=true lists the items of all submissions, the most doubted first.
 
 import { request } from "./api.js";
-import { bdi, disclosure, facts, h, inlineRow, nothing, show, table, tile, tileList } from "./dom.js";
+import { bdi, disclosure, facts, h, hint, inlineRow, show, table, tile, tileList } from "./dom.js";
 import { account, count, named } from "./format.js";
 
 const LONG_TEXT_CHARACTERS = 300;
@@ -25,7 +25,7 @@ function cell({ name, text, png, wav }) {
 }
 
 function contents(item) {
-  if (item.cells.length === 0) return nothing("Its content is not available.");
+  if (item.cells.length === 0) return hint("Its content is not available.");
   const cells = h("div", { class: "cells" }, item.cells.map(cell));
   if (!item.is_sensitive) return cells;
   return disclosure(`content-${item.submission}-${item.index}`, "Show the content", cells);
@@ -133,9 +133,9 @@ export class ReviewPage {
       h("p", { class: "row" }, this.#link("Most doubted first", { doubted: true }, { class: "button" })),
       h("div", { class: "panel" }, table("Submissions", columns, submissions)),
       this.#pager(totals.submissions, pageSize),
-      nothing("The automatic checks do not show that the labels and answers of invited people are right."),
-      nothing("Unchecked items were accepted although those checks could not judge their class or language."),
-      nothing(`Look at the data yourself: ${limits}.`),
+      hint("The automatic checks do not show that the labels and answers of invited people are right."),
+      hint("Unchecked items were accepted although those checks could not judge their class or language."),
+      hint(`Look at the data yourself: ${limits}.`),
     ];
   }
 
@@ -182,7 +182,7 @@ export class ReviewPage {
     const cards = page.items.map((item) => this.#item(page, item, counts.is_dropped));
     return [
       h("nav", { "aria-label": "Items by state" }, link("All", sizeOf(counts), {}), byState),
-      cards.length > 0 ? h("ul", { class: `items ${layout(page.items)}` }, cards) : nothing("No items here."),
+      cards.length > 0 ? h("ul", { class: `items ${layout(page.items)}` }, cards) : hint("No items here."),
       this.#pager(chosen ? counts[chosen] : sizeOf(counts), page.page_size),
     ];
   }

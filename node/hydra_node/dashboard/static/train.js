@@ -1,7 +1,7 @@
 // The Train page: choose the data, see the plan for the computers that are ready, and start the job.
 
 import { deleteTask, startTask } from "./api.js";
-import { at, bdi, buttonBar, disclosure, h, nothing, panel, paragraph, update } from "./dom.js";
+import { at, bdi, buttonBar, disclosure, h, hint, panel, paragraph, update } from "./dom.js";
 import { capitalized, count, duration } from "./format.js";
 import { jobList } from "./overview.js";
 import { computersPanel, volunteerButton } from "./people.js";
@@ -44,7 +44,7 @@ function choiceCard(name, choice, planned, plan) {
     { class: "panel" },
     h("h3", {}, name),
     h("p", { class: "value" }, seconds < 60 ? "Under a minute" : `About ${duration(seconds)}`),
-    nothing(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
+    hint(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
     paragraph(
       model === "auto" ? plan.spec.provenance.model?.split("/").at(-1) || "A small network" : model,
       `, ${Math.max(1, Math.round(passes))} passes over the data`,
@@ -75,7 +75,7 @@ function planPanel(task, choices) {
           choiceCard("Quick", quick, task.action, plan),
           choiceCard("Overnight", overnight, task.action, plan),
         )
-      : nothing("Estimating the time …"),
+      : hint("Estimating the time …"),
     disclosure(
       "plan-details",
       "The whole plan",

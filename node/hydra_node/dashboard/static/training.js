@@ -1,6 +1,6 @@
 // The first screen of a training job: its key figures and its curves.
 
-import { bdi, disclosure, h, nothing, panel, table, tile } from "./dom.js";
+import { bdi, disclosure, h, hint, panel, table, tile } from "./dom.js";
 import { amount, capitalized, count, isHosted, percent, short, until, when } from "./format.js";
 import { outcome } from "./outcome.js";
 import { linePlot } from "./plot.js";
@@ -71,11 +71,11 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
     ["Trained model", text("trained")],
   ];
   const verdict = h("p", { class: hasFailed ? "bad" : "" }, h("strong", {}, `${capitalized(conclusion)}.`));
-  const figures = scores.map((line) => nothing(line));
+  const figures = scores.map((line) => hint(line));
   if (!results) return panel("The baseline, for comparison", verdict, figures);
   const warnings = caveats.map((each) => h("p", { class: "warning" }, `${capitalized(each)}.`));
   const details = disclosure("all-scores", "All figures", figures);
-  const explanation = results.reference === "the baseline" && nothing(ABOUT_BASELINE);
+  const explanation = results.reference === "the baseline" && hint(ABOUT_BASELINE);
   return [
     outcome(results, "Result", verdict, explanation, warnings, details),
     examples.length > 0 && panel("Examples", table("Examples", columns, examples)),
@@ -99,6 +99,6 @@ export function curves({ curves: all, validation, progress: { steps } }) {
     linePlot({ id: "accuracy-table", title: "Accuracy", steps, lines: linesOf("accuracy"), format: percent, most: 1 }),
     linePlot({ id: "error-table", title: "Root mean squared error", steps, lines: linesOf("rmse"), format: short }),
   ].filter(Boolean);
-  if (!figures.length) return panel("Loss", nothing("The curve appears once the first steps are done and checked."));
+  if (!figures.length) return panel("Loss", hint("The curve appears once the first steps are done and checked."));
   return h("div", { class: "columns" }, figures);
 }
