@@ -22,7 +22,8 @@ def draw(shape: str, seed: int, path: Path) -> Path:
     """Save a picture of a "ball" or a "box", of a random size and color, on a noisy background."""
     random = np.random.default_rng(seed)
     image = Image.fromarray(random.integers(180, 256, (240, 240, 3), np.uint8))
-    left, top, size = *random.integers(10, 80, 2).tolist(), int(random.integers(90, 150))
+    left, top = random.integers(10, 80, 2).tolist()
+    size = int(random.integers(90, 150))
     pen = ImageDraw.Draw(image)
     paint = pen.ellipse if shape == "ball" else pen.rectangle
     paint((left, top, left + size, top + size), fill=tuple(random.integers(0, 140, 3).tolist()))

@@ -121,8 +121,8 @@ def _show(
         **figures,
     )
     report(event)
-    if baseline and (warning := warn_of_strong_baseline(baseline, is_paid=is_paid and not plan.is_hosted)):
-        report(Notice(warning))
+    if baseline and (advice := warn_of_strong_baseline(baseline, is_paid=is_paid and not plan.is_hosted)):
+        report(Notice(advice))
     for risk in filter(None, map(lines.get, _RISKS)):
         report(Notice(f"warning: {risk}"))
     for warning in plan.check.warnings():
