@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from itertools import chain, compress
 from typing import Any
 
-import numpy as np
 from msgspec.structs import replace
 
 from hydra_node.datasets import audio, sharded
@@ -57,7 +56,6 @@ def combine(
     sources: Mapping[str, sharded.DatasetReader],
     report: Report,
     *,
-    standardize: bool = True,
     keep: Sequence[str] = (),
 ) -> Cid:
     """Store the rows of all sources as a pinned dataset, with the columns that the first one trains on.
@@ -69,7 +67,6 @@ def combine(
         ipfs: The node that stores the dataset.
         sources: The datasets, by the names under which the user knows them.
         report: Receives what each source adds.
-        standardize: Whether to measure the mean and scale of numbers again, instead of keeping the first source's.
         keep: Further columns to store, as texts. They have gaps for the rows of a source that lacks them.
 
     Raises:
@@ -102,8 +99,7 @@ def combine(
         for part, is_new in zip(parts, selections, strict=True):
             yield from (gaps | row for row in compress(part.rows(columns, speaker_column), is_new))
 
-    stored = _standardized(columns, rows()) if standardize else columns
-    stored = [*stored, *(Column(name, "text", "unused") for name in gaps)]
+    stored = [*columns, *(Column(name, "text", "unused") for name in gaps)]
     terms = chain.from_iterable(data.lineage.terms for data in sources.values())
     origins = (compress(part.data.lineage.row_origins(), new) for part, new in zip(parts, selections, strict=True))
     lineage = Lineage.of(terms, chain.from_iterable(origins))
@@ -225,23 +221,3 @@ def _describe(part: _Part, added: int, first: Sequence[Column]) -> str:
         if new:
             text += f"; further classes: {abbreviate(new)}"
     return text
-
-
-def _standardized(columns: Sequence[Column], rows: Iterator[Row]) -> Sequence[Column]:
-    """Give each column of numbers the mean and the standard deviation of `rows`, by Welford's algorithm."""
-    numbers = [column for column in columns if column.kind == "number"]
-    if not numbers:
-        return columns
-    counts, means, squares = np.zeros((3, len(numbers)))
-    for row in rows:
-        values = np.array([row[column.name] for column in numbers], np.float64)
-        counts += ~np.isnan(values)
-        deltas = np.nan_to_num(values - means)
-        means += deltas / np.maximum(counts, 1)
-        squares += deltas * np.nan_to_num(values - means)
-    scales = np.sqrt(squares / np.maximum(counts, 1))
-    measured = {
-        column.name: replace(column, mean=float(mean), scale=float(scale) or 1.0)
-        for column, mean, scale in zip(numbers, means, scales, strict=True)
-    }
-    return [measured.get(column.name, column) for column in columns]

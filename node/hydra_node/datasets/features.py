@@ -31,18 +31,6 @@ def feature_shape(columns: Sequence[Column]) -> tuple[int, ...]:
     return shapes[0] if len(shapes) == 1 else (sum(map(math.prod, shapes)),)
 
 
-def one_hot_ranges(columns: Sequence[Column]) -> list[range]:
-    """Return for each categorical input column the indices of its normalized features."""
-    ranges = []
-    start = 0
-    for column in with_role(columns, "input"):
-        end = start + math.prod(_shape(column))
-        if column.kind == "category" and column.names:
-            ranges.append(range(start, end))
-        start = end
-    return ranges
-
-
 def lacks_gaps(column: Column) -> bool:
     """Return whether a network has no feature for a gap in this column, because training had none."""
     return column.kind == "number" and column.role == "input" and not column.missing

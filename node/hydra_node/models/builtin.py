@@ -8,7 +8,7 @@ import dataclasses
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import torch
@@ -22,7 +22,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.features import feature_shape, lacks_gaps, one_hot_ranges, to_features
+from hydra_node.datasets.features import feature_shape, lacks_gaps, to_features
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -39,20 +39,13 @@ from hydra_node.models.hyperparameters import (
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import NetworkRecipe, SmallModel
 from hydra_node.models.sample_order import open_spool
-from hydra_node.models.tables.network import TableNetwork, build_table_network, table_loss
+from hydra_node.models.table_network import TableNetwork, build_table_network, table_loss
 
 _READ_VALUES = 1 << 20
 _OUTPUT_SCALE = 0.1
 # Limits on the rows to which a table's encoding is fitted.
 _MAX_SAMPLED_ROWS = 20_000
 _MAX_SAMPLED_VALUES = 4_000_000
-
-
-class _Examples(NamedTuple):
-    """Features (N, ...) and labels (N,), which are integers for classes and floats for numbers."""
-
-    features: NDArray[np.float32]
-    labels: NDArray[Any]
 
 
 def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
@@ -130,12 +123,9 @@ def draft(
     module: nn.Module
     with seeded(options.seed):
         if is_table:
-            train = _sample_training(sharded.open_dataset(ipfs, dataset), ordered.held_out, options.seed)
-            one_hot = one_hot_ranges(data.used_columns())
-            module, trees = build_table_network(*train, one_hot, outputs=outputs, rows=len(split.training))
+            features, labels = _sample_training(sharded.open_dataset(ipfs, dataset), ordered.held_out, options.seed)
+            module = build_table_network(features, labels, outputs=outputs, rows=len(split.training))
             recipe = NetworkRecipe(network, data.used_columns(), module.layout)
-            if trees and not (options.lr or options.steps or options.epochs):
-                defaults = table_defaults(len(data), trees.estimate_signal(*train))
         else:
             module = build(network, shape, outputs)
             recipe = NetworkRecipe(network, data.used_columns())
@@ -191,12 +181,14 @@ def _encode_rows(data: sharded.DatasetReader, chosen: Indices, shape: tuple[int,
             yield index, {"input": values, "label": label}
 
 
-def _sample_training(stored: sharded.DatasetReader, held_out: int, seed: int) -> _Examples:
-    """Return as many random samples of a table's training split as its encoding is fitted on."""
+def _sample_training(
+    stored: sharded.DatasetReader, held_out: int, seed: int
+) -> tuple[NDArray[np.float32], NDArray[Any]]:
+    """Return the features and the labels of a random sample of a table's training rows, to fit its encoding."""
     positions = split_order(seed, len(stored)).indices(0, len(stored))[held_out:]
     limit = min(_MAX_SAMPLED_ROWS, 1 + _MAX_SAMPLED_VALUES // math.prod(stored.columns[0].shape))
     rows = stored.take(np.sort(np.random.default_rng(seed).permutation(positions)[:limit]))
-    return _Examples(np.array([row["input"] for row in rows]), np.array([row["label"] for row in rows]))
+    return np.array([row["input"] for row in rows]), np.array([row["label"] for row in rows])
 
 
 def to_module(network: ExportedNetwork) -> nn.Module:

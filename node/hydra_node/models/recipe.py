@@ -163,13 +163,11 @@ class TableLayout(msgspec.Struct, frozen=True):
 
     Attributes:
         bins: The number of piecewise-linear bins in its encoding, over all features.
-        thresholds: The number of comparisons in its encoding.
         width: The number of units in each hidden layer.
         output_scaling: For regression, the factor and the offset that give its output the unit of the label.
     """
 
     bins: _LayerSize
-    thresholds: _LayerSize
     width: _LayerSize
     output_scaling: tuple[float, float] | None = None
 

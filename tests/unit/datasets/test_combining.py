@@ -53,8 +53,6 @@ def test_names_are_matched_and_shared_rows_count_once(ipfs, capsys, campaigns):
     data = combined(ipfs, *sources, label="pet")
     assert spelled(data, "pet") == ["dog", "dog", "cat", "ant", "dog"]
     assert spelled(data, "color") == ["red", "red", "tan", "blue", "tan"]
-    sizes = [0.1, 0.1, 0.7, 9.3, 0.7]
-    assert (data.columns[0].mean, data.columns[0].scale) == pytest.approx((np.mean(sizes), np.std(sizes)))
     assert "2 row(s), without 1 that another source has too; further classes: ant" in capsys.readouterr().out
 
 

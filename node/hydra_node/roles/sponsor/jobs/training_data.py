@@ -58,7 +58,7 @@ def gather(
     unread = (column.name for part in parts.values() for column in with_role(part.columns, "unused"))
     has_recordings = any(column.kind == "audio" for part in parts.values() for column in part.columns)
     keep = audio.speaker_columns(unread if has_recordings else ())
-    return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=keep)
+    return combining.combine(ipfs, parts, report, keep=keep)
 
 
 def choose_model(ipfs: IpfsClient, dataset: Cid, requested: str, report: Report) -> str:
