@@ -78,7 +78,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
     from hydra_node.models.huggingface import base_model
     from hydra_node.models.huggingface.tasks.generation import language_loss
     from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
-    from hydra_node.models.memory_plan import Budget, MemoryPlanner
+    from hydra_node.models.memory_plan import Budget, candidate_plans
     from hydra_node.models.recipe import Task, TransformersRecipe
 
     model = load(options, "auto")
@@ -90,7 +90,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
     if options.memory:
         plan = traced.fastest_plan(Budget(options.memory * 1e9))
     else:
-        plan = MemoryPlanner(traced.graphs, traced.frozen).smallest()
+        *_, plan = candidate_plans(traced.graphs, traced.frozen)
 
     parameters = sum(tensor.size for tensor in traced.trainable.values())
     operations = plan.graphs[options.tokens].gradient.operations

@@ -1,7 +1,6 @@
 """Programs as they are planned for `browsers`, with random samples, to compare a browser with the CPU executor."""
 
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,7 +12,6 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.program import Program, load_program
-from hydra_node.compute.engine.tab_memory import PHONE_BYTES
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.spec import TrainingSpec
@@ -73,8 +71,7 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
     buckets = (length // 2, length)
     if recipe.task is Task.CAUSAL_LM:
         feeds = [tokens, tokens.replace(name="label", padding=IGNORE_INDEX)]
-        loss = partial(language_loss, for_phones=True)
-        return _program(folder, module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
+        return _program(folder, module, language_loss, feeds, micro_batch=micro_batch, buckets=buckets)
     feeds = [tokens, _LABEL]
     return _program(folder, module, TextClassification.loss, feeds, micro_batch=micro_batch, buckets=buckets)
 
@@ -104,7 +101,7 @@ def _program(
     folder: Path, module: nn.Module, loss: Loss, feeds: Sequence[Feed], *, micro_batch: int, buckets: Sequence[int]
 ) -> Program:
     traced = trace(module, loss, feeds, [Bucket.of(length, micro_batch) for length in buckets])
-    counts = traced.write(folder, traced.fastest_plan(Budget(tab_bytes=PHONE_BYTES)))
+    counts = traced.write(folder, traced.fastest_plan(Budget()))
     spec = TrainingSpec.make(
         dataset="random",
         program="local",

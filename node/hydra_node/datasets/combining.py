@@ -2,7 +2,7 @@
 
 import math
 from collections import Counter
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, compress
 from typing import Any
@@ -61,7 +61,6 @@ def combine(
     """Store the rows of all sources as a pinned dataset, with the columns that the first one trains on.
 
     A row that several sources have counts once. Copies within one source stay, because a table may rightly have them.
-    So do the rows that a campaign has bought, if they recur by chance.
 
     Args:
         ipfs: The node that stores the dataset.
@@ -178,34 +177,16 @@ def _select_new_rows(parts: Sequence[_Part], columns: Sequence[Column]) -> Itera
     """Yield, for each part, which of its rows the earlier parts do not account for."""
     # A photo equals a campaign's copy of it only at that campaign's size, so each source's size is tried.
     views = list({tuple(map(_at_own_size, columns, part.columns)) for part in parts})
-    all_keys = [[tuple(row_key(view, row) for view in views) for row in part.rows(columns)] for part in parts]
     earlier = Counter[tuple[int, bytes]]()
-    for part, part_keys in zip(parts, all_keys, strict=True):
-        exempt = _count_independent_rows(part.data, part_keys, [each for each in all_keys if each is not part_keys])
+    for part in parts:
         own = Counter[tuple[int, bytes]]()
-        is_new = [True] * exempt
-        for row_keys in part_keys[exempt:]:
-            keys = list(enumerate(row_keys))
+        is_new = []
+        for row in part.rows(columns):
+            keys = [(number, row_key(view, row)) for number, view in enumerate(views)]
             own.update(keys)
             is_new.append(all(own[key] > earlier[key] for key in keys))
         earlier |= own
         yield is_new
-
-
-def _count_independent_rows(
-    data: sharded.DatasetReader, keys: Sequence[Hashable], others: Sequence[Sequence[Hashable]]
-) -> int:
-    """Return how many rows at the start of a source describe further people, even if other sources have equal rows.
-
-    Where a campaign has bought rows that equal those of its reference, rows recur by chance. Merging them with another
-    source's would remove just the ordinary people. But a source that has all of them was made from that campaign.
-    """
-    if not isinstance(data, sharded.CampaignDataset):
-        return 0
-    count = sum(len(entry.accepted) for entry in data.manifest.entries)
-    bought = Counter(keys[:count])
-    recurs_by_chance = any(key in bought for key in keys[count:])
-    return count if recurs_by_chance and not any(bought <= Counter(other) for other in others) else 0
 
 
 def _at_own_size(combined: Column, own: Column) -> Column:

@@ -139,14 +139,8 @@ def _from_cell(column: Column, cell: Any) -> Any:
         if not -1 <= cell < len(column.names):
             raise ValueError(f"column {column.name!r} has no category {cell}")
         return None if cell < 0 else cell
-    if column.kind in ("array", "tokens", "audio"):
-        return _to_array(column, cell)
-    return cell.decode() if column.kind == "text" else msgspec.json.decode(cell, type=list[ChatMessage])
-
-
-def _to_array(column: Column, cell: bytes) -> Any:
     if column.kind == "array":
         return np.frombuffer(cell, column.dtype).reshape(column.shape)
-    if column.kind == "tokens":
-        return np.frombuffer(cell, "<i4")
-    return audio.from_bytes(cell)
+    if column.kind in _ELEMENTS:
+        return audio.from_bytes(cell) if column.kind == "audio" else np.frombuffer(cell, "<i4")
+    return cell.decode() if column.kind == "text" else msgspec.json.decode(cell, type=list[ChatMessage])

@@ -16,7 +16,7 @@ from torch import nn
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, NO_SEQUENCES, Bucket
-from hydra_node.models.memory_plan import JOB_SHARE, QUANTIZING_OPERATIONS
+from hydra_node.models.memory_plan import JOB_SHARE
 
 FEW_BUCKETS, MANY_BUCKETS = 6, 16
 TRACED_TENSORS = 4200  # parameter tensors times buckets, which take some tens of seconds to trace
@@ -31,6 +31,7 @@ MAX_SIMULATED_SHARE = 128  # larger local batches fill the same shapes
 # The overhead of a micro-batch, in the time of so many tokens.
 READING_TOKENS = 8  # for reading all weights
 UPDATING_TOKENS = 100  # if all weights train, for quantizing them and adding up their gradients
+QUANTIZING_TOKENS = 32  # for quantizing the frozen weights again, if they are not cached
 CACHED_WEIGHT_BYTES = 6  # of a frozen weight in 16 bits, with its quantized forms
 
 # Unless the sponsor limits the rows, tokens are limited. More would take memory, and hardly save time.
@@ -56,7 +57,7 @@ def overhead_tokens(module: nn.Module, machine_bytes: float) -> int:
     frozen = sum(each.numel() for each in module.parameters() if not each.requires_grad)
     tokens = READING_TOKENS + UPDATING_TOKENS * (total - frozen) // max(1, total)
     if CACHED_WEIGHT_BYTES * frozen > JOB_SHARE * machine_bytes:
-        tokens += QUANTIZING_OPERATIONS
+        tokens += QUANTIZING_TOKENS
     return tokens
 
 

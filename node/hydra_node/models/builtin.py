@@ -28,14 +28,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
 from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, ExportedNetwork, count_outputs
-from hydra_node.models.hyperparameters import (
-    FROM_SCRATCH,
-    Defaults,
-    mlp_defaults,
-    schedule,
-    scored_rows,
-    table_defaults,
-)
+from hydra_node.models.hyperparameters import FROM_SCRATCH, mlp_defaults, schedule, scored_rows, table_defaults
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import NetworkRecipe, SmallModel
 from hydra_node.models.sample_order import open_spool
@@ -109,7 +102,8 @@ def draft(
         label_feed = Feed(name="label", dtype="int32", minimum=0, maximum=outputs - 1)
 
     columns = [Column("input", "array", shape=shape, dtype="float32"), label]
-    defaults = table_defaults(len(data)) if is_table else _image_defaults(network, shape)
+    image_defaults = mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
+    defaults = table_defaults(len(data)) if is_table else image_defaults
     split = split_dataset(data, options.validation_split)
     scored = split.validation[: scored_rows(options, defaults)]
     for line in describe_split(split, len(scored)):
@@ -154,10 +148,6 @@ def _check_request(network: SmallModel, data: sharded.DatasetReader, options: Tr
     features = math.prod(feature_shape(data.used_columns()))
     if features > MAX_FEATURES:
         raise InvalidRequestError(f"a row has {features:,} features", expected=f"at most {MAX_FEATURES:,}")
-
-
-def _image_defaults(network: SmallModel, shape: tuple[int, ...]) -> Defaults:
-    return mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
 
 
 def _encode_rows(data: sharded.DatasetReader, chosen: Indices, shape: tuple[int, ...]) -> Iterator[tuple[int, Row]]:

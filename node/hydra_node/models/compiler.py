@@ -94,8 +94,7 @@ def compile_draft(
     has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
     if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
         limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"
-        phone = " and a phone's browser" if options.browsers else ""
-        note(f"to fit a machine with {options.memory:g} GB ({limit}){phone}, trainers {' and '.join(slowdowns)}")
+        note(f"to fit a machine with {options.memory:g} GB ({limit}), trainers {' and '.join(slowdowns)}")
 
     for file_name, content in drafted.files.items():
         (folder / file_name).write_bytes(content)
@@ -141,8 +140,7 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
 def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], ceiling_bytes: float) -> Budget:
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
-    tab_bytes = tab_memory.PHONE_BYTES if options.browsers else math.inf
-    return Budget(options.memory * 1e9, batch_bytes, ceiling_bytes, tab_bytes)
+    return Budget(options.memory * 1e9, batch_bytes, ceiling_bytes)
 
 
 def _check_tab(program: Program, note: Note) -> None:

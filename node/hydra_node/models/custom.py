@@ -19,7 +19,6 @@ from hydra_node.datasets.splitting import array_key, split_by_keys
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule
-from hydra_node.models.input_fields import find_input_fields
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import ModuleRecipe
 from hydra_node.models.sample_order import open_spool
@@ -68,9 +67,9 @@ def draft(
     samples = _checked_samples(module, stored_loss, feeds, (_read_sample(data, index) for index in range(count)))
     with open_spool() as spool:
         keys = np.zeros(count, np.uint64)
-        for index, (sample, key) in enumerate(_with_keys(module, stored_loss, feeds, samples)):
+        for index, sample in enumerate(samples):
             spool.add(index, [sample])
-            keys[index] = key
+            keys[index] = array_key(*sample.values())  # only the loss knows which fields are labels, so all count
         split = split_by_keys(keys, options.validation_split)
         ordered = spool.arrange(split.validation, options.seed)
         dataset, lengths = store_samples(ipfs, feeds, ordered.samples, license_name)
@@ -86,16 +85,6 @@ def draft(
         lengths=lengths,
         split=split,
     )
-
-
-def _with_keys(module: nn.Module, loss: Loss, feeds: list[Feed], rows: Iterator[Row]) -> Iterator[tuple[Row, int]]:
-    """Yield each sample with the key that decides its split, which depends only on the fields that the module reads."""
-    inputs: list[str] = []
-    for row in rows:
-        if not inputs:
-            length = max((len(row[feed.name]) for feed in feeds if feed.is_sequence), default=0)
-            inputs = find_input_fields(module, loss, _two_copies(feeds, row, length))
-        yield row, array_key(*(row[name] for name in inputs))
 
 
 def _checked_samples(module: nn.Module, loss: Loss, feeds: list[Feed], samples: Iterator[Sample]) -> Iterator[Row]:

@@ -15,7 +15,7 @@ from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.models.memory_plan import Budget, MemoryPlan, MemoryPlanner
+from hydra_node.models.memory_plan import Budget, MemoryPlan, candidate_plans, first_fitting_plan
 
 
 class TracedProgram(NamedTuple):
@@ -30,7 +30,7 @@ class TracedProgram(NamedTuple):
     def fastest_plan(self, budget: Budget) -> MemoryPlan:
         """Return the fastest plan that fits a budget. Raises InvalidRequestError if there is none."""
         parameters = sum(tensor.size for tensor in self.trainable.values())
-        return MemoryPlanner(self.graphs, self.frozen).fastest(parameters, budget)
+        return first_fitting_plan(candidate_plans(self.graphs, self.frozen), parameters, budget)
 
     def write(
         self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0, lengths: Sequence[int] = ()

@@ -4,7 +4,6 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
-import numpy as np
 
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.engine.program import Program
@@ -103,6 +102,7 @@ def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:
 
 
 def _save_as_stored(tensors: dict[str, Frozen], path: Path) -> None:
+    """Write the tensors for the process that rebuilds the model. Weights of 16 bits stay so, to save memory."""
     arrays: dict[str, Array] = {}
     for name, tensor in tensors.items():
         if isinstance(tensor, CompactWeight) and tensor.codes.itemsize == 2:
@@ -114,18 +114,12 @@ def _save_as_stored(tensors: dict[str, Frozen], path: Path) -> None:
 
 
 def _save_widened(tensors: dict[str, Frozen], recipe: NetworkRecipe | ModuleRecipe, path: Path) -> None:
+    """Write the state dict of a built-in network or of a sponsor's own module, with all floats in float32."""
     metadata = {}
     if isinstance(recipe, NetworkRecipe):
         metadata[RECIPE_KEY] = msgspec.json.encode(recipe).decode()
     else:
         # Buffers that are not persistent would make `load_state_dict` fail.
         tensors = {name: tensors[name] for name in recipe.names if name in tensors}
-    layouts = {}
-    for name, tensor in tensors.items():
-        dtype = np.dtype(np.float32) if isinstance(tensor, CompactWeight) else tensor.dtype
-        layouts[name] = serialization.TensorHeader(dtype.name, dtype.itemsize, tensor.shape)
-    header, order = serialization.file_header(layouts, metadata)
     with path.open("wb") as file:
-        file.write(header)
-        for name in order:
-            file.write(widen(tensors[name]).reshape(-1).data)
+        file.writelines(serialization.buffers({name: widen(each) for name, each in tensors.items()}, metadata))

@@ -140,24 +140,12 @@ def test_each_remedy_settles_a_doubt(read, columns, outcomes):
 @pytest.mark.parametrize(
     "columns",
     [
-        {"messages": [CHAT], "label": [True, False]},
-        {"messages": [CHAT], "feedback": ["thumbs_up", "thumbs_down"]},
-        {"messages": [CHAT], "metadata": [{"rating": 5}, {"rating": 2}]},
-        PAIRS | {"label": [1, 0]},
         PAIRS | {"train": [None, False]},
-        TEXTS | {"weight": [1.0, 0.0]},
+        TEXTS | {"consent": ["yes", "no"]},
         TEXTS | {"was_cancelled": [False, True]},
         TEXTS | {"answer": ["accept", "reject"]},
         ANSWERS | {"_id": NUMBERS, "_validation_status": ["Approved", "Not Approved"]},
         ANSWERS | {"exclude": ["", "x"]},
-        ANSWERS | {"Exclusion reason": ["", "too fast", "no", "pilot"]},
-        ANSWERS | {"include": ["x", ""]},
-        ANSWERS
-        | {
-            "ResponseId": NUMBERS,
-            "Status": ["Spam", "Survey Preview", *["IP Address"] * 4],
-            "Finished": [1, 0, 0, 1, 1, 1],
-        },
         ANSWERS | {"split": ["train", "test"]},
     ],
 )
@@ -165,7 +153,7 @@ def test_flagged_rows_need_a_decision(read, columns):
     with pytest.raises(InvalidDataError, match="marks rows") as refused:
         read(columns)
     # A flag that looks like bookkeeping is also no input, unless the user says so.
-    unread = tuple(name for name in columns if name in ("_validation_status", "Status", "Finished"))
+    unread = tuple(name for name in columns if name == "_validation_status")
     answers = (options if "use" in options else {"drop": unread} | options for options in remedies(refused.value))
     skipped, *others = (len(read(columns, **options).popitem()[1]) for options in answers)
     assert (skipped, set(others)) == (ROWS // 2, {ROWS})
@@ -181,14 +169,6 @@ def test_a_flag_counts_in_a_second_source(tmp_path):
     sources = {name: str(write(tmp_path / name, columns)) for name, columns in files.items()}
     with pytest.raises(InvalidDataError, match=r"b\.csv: column 'skip'"):
         training_data.gather(Memory(), sources, ReadOptions(), license_name="MIT", report=print)
-
-
-@pytest.mark.parametrize(
-    "flag", [{"weight": 0.5}, {"train": False}, {"label": False}, {"mask": True}, {"annotation": {"rating": 1}}]
-)
-def test_a_flag_on_a_message_is_refused(read, flag):
-    with pytest.raises(InvalidDataError, match="message 2: it has"):
-        read({"messages": [[CHAT[0], CHAT[1] | flag]]})
 
 
 def annotation(*choices, **fields):

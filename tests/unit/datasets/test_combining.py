@@ -4,7 +4,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from msgspec.structs import replace
 
 from harness.lots import to_items
 from hydra_node.datasets import campaign_manifest, images, importing, items, sharded
@@ -54,19 +53,6 @@ def test_names_are_matched_and_shared_rows_count_once(ipfs, capsys, campaigns):
     assert spelled(data, "pet") == ["dog", "dog", "cat", "ant", "dog"]
     assert spelled(data, "color") == ["red", "red", "tan", "blue", "tan"]
     assert "2 row(s), without 1 that another source has too; further classes: ant" in capsys.readouterr().out
-
-
-def test_bought_rows_that_recur_by_chance_survive_beside_other_sources(ipfs):
-    header, ordinary, rare = "size,pet\n", "1,dog\n", "2,cat\n"
-    Path("reference.csv").write_text(header + ordinary + rare)
-    Path("own.csv").write_text(header + ordinary * 5 + rare)
-    Path("bought.csv").write_text(header + ordinary * 3 + "3,cat\n")
-    Path("exported.csv").write_text(header + ordinary * 4 + rare + "3,cat\n")
-    known, bought = (combined(ipfs, campaign_of(ipfs, name, label="pet")) for name in ("reference.csv", "bought.csv"))
-    reference = campaign_manifest.Reference(known.manifest.entries[0].payload, 2)
-    campaign = str(campaign_manifest.save(ipfs, replace(bought.manifest, reference=reference)))
-    for file, dogs in [("reference.csv", 4), ("own.csv", 8), ("exported.csv", 4)]:
-        assert spelled(combined(ipfs, campaign, file, label="pet"), "pet").count("dog") == dogs
 
 
 def test_photos_are_recognized_in_a_campaign_that_resized_them(ipfs):

@@ -167,7 +167,6 @@ INVALID: dict[str, tuple] = {
     "two_labels.json": ('[{"text": "a", "label": 0, "label": 1}]', "duplicate column 'label'"),
     "absent_text.jsonl": ('{"text": "a"}\n{"txt": "b"}', "line 2, column 'text'"),
     "surrogate_key.jsonl": ('{"\\ud83d": 1, "label": 0}', "line 1"),
-    "weight.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"weight": 0}]}), "message 2"),
     "function.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"function_call": {"name": ""}}]}), "message 2"),
     "date.parquet": (parquet({"text": pa.array([2**31 - 1], pa.date32())}), "cannot be read"),
     "dictionary.parquet": (parquet({"text": pa.DictionaryArray.from_arrays([0] * 200, ["a" * 50_000])}), "bomb"),

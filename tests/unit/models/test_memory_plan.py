@@ -10,7 +10,7 @@ import transformers
 
 from harness.browser_jobs import random_samples
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.engine import frozen, profiler, tab_memory
+from hydra_node.compute.engine import frozen, profiler
 from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
@@ -88,20 +88,6 @@ def test_smaller_machines_get_slower_plans_with_the_same_gradient(tmp_path):
         assert (found.vector.tobytes(), found.trace.tobytes()) == (expected.vector.tobytes(), expected.trace.tobytes())
 
 
-def test_a_small_tab_costs_recomputation_but_not_the_trainers_cache():
-    def tab_bytes(plan):
-        gradients = [pair.gradient for pair in plan.graphs.values()]
-        return tab_memory.tab_bytes(gradients, plan.encodings, cache_weights=False)
-
-    fastest = traced().fastest_plan(Budget())
-    enough = tab_bytes(fastest)
-    assert not traced().fastest_plan(Budget(tab_bytes=enough)).recomputed
-    for limit in (enough - 1, 0):
-        plan = traced().fastest_plan(Budget(tab_bytes=limit))
-        assert tab_bytes(plan) < enough
-        assert (plan.recomputed, plan.cache_weights, plan.encodings) == ({64}, True, fastest.encodings)
-
-
 def refusal(budget):
     with pytest.raises(InvalidRequestError) as caught:
         traced().fastest_plan(budget)
@@ -149,10 +135,6 @@ def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
     for _ in range(2):
         torch.testing.assert_close(vocabulary.next_token_loss(model, tokens, targets), token_loss(logits, targets))
     assert heights == list(itertools.chain([8, 8, 5], [8, 8, 5]))
-    heights.clear()
-    for_phones = vocabulary.next_token_loss(model, tokens, targets, for_phones=True)
-    torch.testing.assert_close(for_phones, token_loss(logits, targets))
-    assert max(heights) == 4
 
     heights.clear()
     responses = targets.where(torch.arange(7) >= torch.tensor([[4], [6], [7]]), -100)

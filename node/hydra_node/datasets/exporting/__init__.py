@@ -6,6 +6,6 @@ recordings as files, and the `card` that describes them. A campaign's rows get f
 
 from hydra_node.datasets.exporting.card import describe
 from hydra_node.datasets.exporting.folder import export_csv, export_folder
-from hydra_node.datasets.exporting.tables import DATA_FILE, export_parquet
+from hydra_node.datasets.exporting.tables import export_parquet
 
-__all__ = ["DATA_FILE", "describe", "export_csv", "export_folder", "export_parquet"]
+__all__ = ["describe", "export_csv", "export_folder", "export_parquet"]

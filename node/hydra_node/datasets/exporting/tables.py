@@ -14,7 +14,6 @@ from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.sharded import DatasetReader
 
-DATA_FILE = "train.parquet"
 _BATCH_BYTES = 4 * 1024 * 1024
 _EXPORT_TYPES = {
     "text": pa.string(),

@@ -6,7 +6,7 @@ from itertools import chain
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option, unsupported
-from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels, row_flags
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 LABELS = (
@@ -20,9 +20,6 @@ LABELS = (
 POSSIBLE_LABELS = (labels.SCORE_NAMES, ("tags", "pos_tags", "upos", "categories", "genres", "topics", "emotions"))
 """Names of labels in a narrow table. Among many columns, they are more likely the metadata of a text corpus."""
 _NARROW_TABLE = 3
-_SOURCES = ("source", "src", "source_text", "input_text", "input", "inputs")
-_DOCUMENTS = ("text", "article", "document", "dialogue")
-_TARGETS = ("target", "tgt", "target_text", "output_text", "targets", "summary", "highlights", "translation")
 _TEXTS = ("text", "sentence", "tweet", "review", "content", "comment", "message", "utterance", "body", "document")
 _PAIRS = (
     ("sentence1", "sentence2"),
@@ -210,23 +207,6 @@ def source_name(profiles: Profiles, options: ReadOptions, column: Column, *, alo
     return found[0] if len(found) == 1 else ""
 
 
-def _source_and_target(profiles: Profiles) -> Roles:
-    """Return the roles of a text and its translation or summary, if the data has them."""
-    strings = [name for name in _of_kind(profiles, "text", "category") if profiles[name].counts["word"]]
-    documents = _named(strings, _DOCUMENTS)
-    sources = documents or _named(strings, _SOURCES)  # next to a document, "source" says where it is from
-    targets = _named(strings, _TARGETS)
-    if not sources or not targets:
-        return {}
-    target = profiles[targets[0]]
-    is_varied = 2 * len(target.names) > min(target.max_names, target.counts["word"])
-    is_text = target.is_prose or (is_varied and not documents)
-    has_label = any(_named(profiles.keys() - {targets[0]}, tier) for tier in LABELS)
-    if has_label or target.has_lists or (targets[0].lower() == "target" and not is_text):
-        return {}
-    return {_single(sources, "--prompt"): ("text", "prompt"), _single(targets, "--completion"): ("text", "completion")}
-
-
 def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     """Return the roles for conversations or for prompts with completions, if the data has them."""
     explicit = options.prompt or options.completion
@@ -239,14 +219,8 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
         chats = [name for name in _of_kind(profiles, "messages") if name not in earlier_turns]
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
-    # A yes or no beside a prompt and its completion is a thumb up or down, as in TRL's unpaired preferences.
-    responses = [name for name in _named(profiles, _COMPLETIONS[0]) if profiles[name].kind != "number"]
-    if labeled and prompts and responses and row_flags.are_yes_or_no(profiles[labeled[0]].names):
-        labeled = []
-    if not explicit and (labeled or _of_kind(profiles, "image")):
+    if not explicit and (labeled or not prompts or _of_kind(profiles, "image")):
         return {}
-    if not explicit and not prompts:
-        return _source_and_target(profiles)
     completion = options.completion or _one(profiles, _COMPLETIONS, "--completion")
     prompt = options.prompt or ",".join(name for name in prompts if name != completion)
     if prompt and completion:
@@ -256,7 +230,7 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
         return roles
     if explicit:
         raise _unclear("the prompt or completion", profiles, "both --prompt and --completion")
-    return _source_and_target(profiles)
+    return {}
 
 
 def _find_prompts(profiles: Profiles) -> list[str]:

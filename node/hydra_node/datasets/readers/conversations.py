@@ -6,8 +6,6 @@ from typing import Any
 import msgspec
 
 from hydra_node.datasets.columns import ChatMessage
-from hydra_node.datasets.readers import headings, row_flags
-from hydra_node.datasets.readers.row_flags import FlagScope
 
 _REASONING_FIELDS = ("reasoning_content", "thinking", "reasoning")
 _CONTENT_FIELDS = ("content", "value", "text")
@@ -26,7 +24,7 @@ def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
 
     Args:
         value: A list of messages. It may be written as JSON.
-        is_prompt: Whether the model only reads these messages. Then there may be none, and their flags do not matter.
+        is_prompt: Whether the model only reads these messages. Then there may be none.
     """
     turns = _parsed(value or [])
     if is_prompt and not turns:
@@ -37,14 +35,13 @@ def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
     for number, turn in enumerate(turns, 1):
         try:
             messages.append(_to_message(turn))
-            if not is_prompt:
-                _refuse_flags(turn, messages[-1]["role"])
         except (ValueError, TypeError, msgspec.ValidationError) as error:
             raise ValueError(f"message {number}: {error}") from error
     return messages
 
 
 def _to_message(turn: dict[str, Any]) -> ChatMessage:
+    turn = {name: value for name, value in turn.items() if value is not None}  # Parquet gives each object all fields
     speaker = turn.get("role", turn.get("from"))
     if not isinstance(speaker, str):
         raise TypeError("it must have a role")
@@ -61,24 +58,6 @@ def _to_message(turn: dict[str, Any]) -> ChatMessage:
     fields |= {name: value for name, value in optional.items() if value}
     # Encoding rejects unpaired surrogates, and decoding checks the types.
     return msgspec.json.decode(msgspec.json.encode(fields), type=ChatMessage)
-
-
-def _refuse_flags(turn: dict[str, Any], role: str) -> None:
-    """Raise ValueError if a message asks to be trained on otherwise than its role implies."""
-    fields = {name: value for name, value in turn.items() if name not in KNOWN_FIELDS}
-    for name, value in row_flags.single_values(fields):
-        if role == "assistant":
-            is_default = value == "1" and name in ("weight", "loss_weight", "label")
-            is_rated = row_flags.is_rating(name, value) and not is_default
-            is_ignored = is_rated or bool(row_flags.objections(name, [value], FlagScope.RESPONSE))
-        else:
-            is_ignored = value == "true" and headings.matches(row_flags.TRAIN, name)
-        if is_ignored:
-            raise ValueError(
-                f"it has {name[:60]} {value[:60]}, but training learns all of the assistant's messages alike, and no "
-                "others; remove that field, or put the messages that are only context into a column 'prompt' and "
-                "the rest into 'completion'"
-            )
 
 
 def _to_text(content: Any) -> str:

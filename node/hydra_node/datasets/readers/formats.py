@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
@@ -235,24 +234,9 @@ def _arrow_records(schema: Any, rows: Iterator[dict[str, Any]], source_name: str
     """Turn the rows of an Arrow table into records, replacing Hugging Face `ClassLabel` indices with their names."""
     _require_unique(schema.names)
     classes = _declared_classes(schema)
-    lists_of_objects = [each.name for each in schema if _is_list_of_objects(each.type)]
     for number, row in enumerate(rows, 1):
         named = {name: _name_classes(row[name], names) for name, names in classes.items()}
-        objects = {name: _without_nulls(row[name]) for name in lists_of_objects}
-        yield f"{source_name}, row {number}", row | named | objects
-
-
-def _is_list_of_objects(arrow_type: Any) -> bool:
-    return isinstance(arrow_type, pa.ListType | pa.LargeListType) and pa.types.is_struct(arrow_type.value_type)
-
-
-def _without_nulls(value: Any) -> Any:
-    """Parquet gives every object the fields of all others, so a message would gain fields that it lacks."""
-    if isinstance(value, dict):
-        return {name: _without_nulls(each) for name, each in value.items() if each is not None}
-    if isinstance(value, list):
-        return list(map(_without_nulls, value))
-    return value
+        yield f"{source_name}, row {number}", row | named
 
 
 def _declared_classes(schema: Any) -> dict[str, dict[int, str]]:

@@ -2,17 +2,16 @@
 
 JPEG, WebP, TIFF, HEIF and AVIF wrap the same two kinds of metadata, EXIF and XMP, and so do the previews and further
 frames inside them. Overwriting a position where it stands moves no other byte, so no container has to be understood.
-Only PNG needs more, because it compresses its metadata and has checksums.
+PNG compresses its metadata and has checksums, so a PNG file with a position is encoded again, which is lossless.
 """
 
 import re
 import struct
-import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 
 import numpy as np
-from PIL import ExifTags, Image
+from PIL import ExifTags
 
 from hydra_node.datasets import images
 from hydra_node.datasets.errors import InvalidDataError
@@ -37,17 +36,15 @@ _VIDEO_POSITION = re.compile(rb"\xa9xyz.{4}([-+][-+.\d]{6,40}/)", re.DOTALL)  # 
 _MENTION = re.compile(r"GPS\w{0,4}L(at|ong)itude", re.IGNORECASE)
 
 _PNG_SIGNATURE = b"\x89PNG\r\n\x1a\n"
-_PNG_METADATA = (b"eXIf", b"tEXt", b"zTXt", b"iTXt")
 _RAW_PROFILES = ("raw profile type exif", "raw profile type app1", "raw profile type xmp")
-_PNG_FRAME_BYTES = 12  # around a chunk: its length, type and checksum
 
 
 def remove(file: bytes) -> bytes:
     """Return a file without its position, and unchanged if it has none. Raises ValueError for excessive metadata."""
     try:
-        cleaned = _clean_png(file) if file.startswith(_PNG_SIGNATURE) else _overwrite(file)
+        cleaned = file if file.startswith(_PNG_SIGNATURE) else _overwrite(file)
         if _shows_position(cleaned):
-            # A rare layout, such as BigTIFF. Its pixels are kept as training reads them.
+            # A PNG file, or a rare layout such as BigTIFF. Its pixels are kept as training reads them.
             return images.encode(np.asarray(images.decode(file)))
     except InvalidDataError:
         return _overwrite(file)  # a column that training does not use may hold any bytes
@@ -57,8 +54,6 @@ def remove(file: bytes) -> bytes:
 def _shows_position(file: bytes) -> bool:
     with images.opening(file) as image:
         if image.format == "PNG":
-            if not any(kind in _PNG_METADATA for kind, _ in _png_chunks(file)):
-                return False
             image.load()  # metadata may follow the pixels
         # ImageMagick writes EXIF and XMP as hexadecimal "raw profiles".
         has_raw_profile = any(str(key).lower() in _RAW_PROFILES for key in image.info)
@@ -130,27 +125,3 @@ def _erase_directory(data: bytearray, order: str, base: int, start: int) -> None
 def _erase(data: bytearray, start: int, size: int) -> None:
     place = slice(start, start + size)
     data[place] = bytes(len(data[place]))
-
-
-def _clean_png(file: bytes) -> bytes:
-    """If a PNG file has a position, replace all its metadata with the orientation alone."""
-    if not _shows_position(file):
-        return file
-    exif = Image.Exif()
-    with images.opening(file) as image:
-        exif[ExifTags.Base.Orientation] = image.getexif().get(ExifTags.Base.Orientation, 1)
-        content = exif.tobytes().removeprefix(b"Exif\0\0")
-    body = b"eXIf" + content
-    orientation = len(content).to_bytes(4) + body + zlib.crc32(body).to_bytes(4)
-    header, *others = (chunk for kind, chunk in _png_chunks(file) if kind not in _PNG_METADATA)
-    return b"".join([_PNG_SIGNATURE, header, orientation, *others])
-
-
-def _png_chunks(file: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the type and all bytes of each chunk."""
-    start = len(_PNG_SIGNATURE)
-    while start + _PNG_FRAME_BYTES <= len(file):
-        length, kind = struct.unpack_from(">I4s", file, start)
-        end = start + length + _PNG_FRAME_BYTES
-        yield kind, file[start:end]
-        start = end

@@ -8,16 +8,24 @@ The result is advice for people. It changes with the libraries' tables, so no sc
 
 import re
 import unicodedata
-from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from decimal import Decimal
 from enum import StrEnum
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import phonenumbers
 from stdnum import luhn
 
 from hydra_node.datasets import unicode
-from hydra_node.datasets.readers import headings
+from hydra_node.datasets.readers import headings, values
+
+_SHOWN_ROWS = 5
+_SHOWN_COLUMNS = 10
+_LONG_NUMBER = re.compile(r"\d{14,19}")
 
 
 class PersonalData(StrEnum):
@@ -284,3 +292,85 @@ def _is_assigned(number: str, region: str | None) -> bool:
         return phonenumbers.is_valid_number(phonenumbers.parse(number, region))
     except phonenumbers.NumberParseException:
         return False
+
+
+@dataclass
+class _Hits:
+    """The numbers of some rows, and a masked description of the first few."""
+
+    rows: list[int] = field(default_factory=list)
+    examples: list[str] = field(default_factory=list)
+
+    def add(self, row: int, where: str, found: Iterable[PersonalDataMatch]) -> None:
+        self.rows.append(row)
+        if len(self.examples) < _SHOWN_ROWS:
+            self.examples.append(f"{where} ({', '.join(map(str, found))})")
+
+
+class PersonalDataScan:
+    """The personal data in each column. Which columns will be published is known only after all rows were seen."""
+
+    def __init__(self) -> None:
+        self._certain = defaultdict[str, _Hits](_Hits)
+        self._bare_cards = defaultdict[str, _Hits](_Hits)
+        self._long_numbers = Counter[str]()
+
+    def add(self, row: int, where: str, column: str, cell: Any) -> None:
+        """Search one cell."""
+        found: dict[PersonalData, PersonalDataMatch] = {}
+        is_long_number = False
+        for heading, text in _texts(column, cell):
+            is_long_number = not isinstance(cell, list | dict) and bool(_LONG_NUMBER.fullmatch(text))
+            for finding in search(text, heading):
+                found.setdefault(finding.kind, finding)
+        if is_long_number:
+            self._long_numbers[column] += 1
+        if found:
+            hits = self._bare_cards if is_long_number else self._certain
+            hits[column].add(row, where, found.values())
+
+    def rows(self, columns: Iterable[str]) -> set[int]:
+        """Return the numbers of the rows that have personal data in any of `columns`."""
+        return {row for _, hits in self._hits(columns) for row in hits.rows}
+
+    def describe(self, columns: Iterable[str]) -> str:
+        """Say where `columns` have personal data, without repeating it."""
+        parts = []
+        for column, hits in self._hits(columns):
+            unlisted = len(hits.rows) - len(hits.examples)
+            more = f" and {unlisted:,} more" if unlisted else ""
+            parts.append(f"column {column!r} in {', '.join(hits.examples)}{more}")
+        return "; ".join(parts[:_SHOWN_COLUMNS])
+
+    def _hits(self, columns: Iterable[str]) -> Iterator[tuple[str, _Hits]]:
+        for column in columns:
+            # Without a latitude, these names mean a length.
+            is_length = column.lower() in ("long", "longitud") and len(self._certain) == 1
+            if column in self._certain and not is_length:
+                yield column, self._certain[column]
+            # Up to a tenth of any long identifiers pass for cards. In a column of cards, nearly all do.
+            if 3 * len(self._bare_cards[column].rows) > self._long_numbers[column]:
+                yield column, self._bare_cards[column]
+
+
+def _texts(heading: str, cell: Any) -> Iterator[tuple[str, str]]:
+    """Yield each text or single number within a cell, after the name of its column or field."""
+    if isinstance(cell, str | int | float | Decimal):
+        yield heading, values.to_text(cell).strip().removesuffix(".0")
+    elif isinstance(cell, bytes):
+        # Some programs store their texts as binary columns. An image is hardly ever free of zeros and valid UTF-8.
+        if b"\0" not in cell:
+            with suppress(UnicodeDecodeError):
+                yield heading, cell.decode()
+    elif isinstance(cell, dict):
+        for name, value in cell.items():
+            yield heading, str(name)
+            yield from _texts(str(name), value)
+    elif isinstance(cell, list | tuple):
+        # In a list of words, a number may span several.
+        yield heading, " ".join(each for each in cell if isinstance(each, str))
+        if 2 <= len(cell) <= 4 and isinstance(cell[0], float):  # a position, if the heading says so
+            yield heading, str(cell[0])
+        for each in cell:
+            if isinstance(each, bytes | dict | list | tuple):
+                yield from _texts(heading, each)

@@ -13,9 +13,9 @@ from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats, records
+from hydra_node.datasets.readers import media as media_files
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
-from hydra_node.datasets.readers.media import files as media_files
 from hydra_node.system import file_names
 
 _KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(images.SUFFIXES, "image") | {".txt": "text", ".md": "text"}

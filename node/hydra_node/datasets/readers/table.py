@@ -31,8 +31,8 @@ from hydra_node.datasets.readers import (
     values,
 )
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
+from hydra_node.datasets.readers.personal_data import PersonalDataScan
 from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault, Form
-from hydra_node.datasets.readers.screening import PersonalDataScan
 from hydra_node.datasets.readers.sources import Source, open_source
 from hydra_node.system import filesystem
 

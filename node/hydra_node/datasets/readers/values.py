@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import audio, unicode
+from hydra_node.datasets import audio, items, unicode
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.readers.conversations import to_messages
 
@@ -110,8 +110,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
     }
     is_open = column.kind == "category" and column.shape and column.role != "label"
     convert = to_name if is_open else converters[column.kind]
-    is_table_cell = column.role == "input" and column.kind in ("number", "category")
-    optional = is_table_cell or column.role in ("unused", "prompt", "system")
+    optional = items.is_optional(column)
 
     def checked(value: Any) -> Any:
         is_absent = value is None or (column.kind in ("image", "audio") and value == "")

@@ -9,9 +9,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.datasets.columns import with_role
-from hydra_node.models.exported import baseline_usage, transformers_usage
-from hydra_node.models.exported import usage as network_usage
 from hydra_node.models.exported.baseline_model import BaselineMethod
+from hydra_node.models.exported.prediction_code import prediction_code
 from hydra_node.models.recipe import NetworkRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.system import terminal
 
@@ -75,14 +74,11 @@ def write_script(folder: Path, recipe: Recipe, baseline_method: BaselineMethod |
         return
     kinds = tuple(column.kind for column in with_role(recipe.columns, "input"))
     if isinstance(recipe, NetworkRecipe):
-        code = network_usage.usage_code()
         interface = _BY_INPUT_KINDS.get(kinds, _TABLE)
     else:
-        code = transformers_usage.usage_code(recipe)
         reads_pairs = kinds.count("text") > 1 and not recipe.task.generates
         interface = _BY_TASK.get(recipe.task, _TEXT_PAIR if reads_pairs else _TEXT)
-    if baseline_method:
-        code = baseline_usage.usage_code(recipe, baseline_method)
+    code = prediction_code(recipe, baseline_method)
     text = _SCRIPT.format(placeholder=interface.placeholder, code=code, call=interface.call)
     (folder / SCRIPT_FILE).write_text(text, encoding="utf-8", newline="\n")
 

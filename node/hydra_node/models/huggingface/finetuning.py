@@ -21,11 +21,11 @@ from hydra_node.models import phones
 from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
-from hydra_node.models.huggingface.round_trip import CHECKED_ROWS, check_round_trip
-from hydra_node.models.huggingface.speech_sizes import compare_sizes
+from hydra_node.models.huggingface.round_trip import check_round_trip
 from hydra_node.models.huggingface.tasks import target_slots
 from hydra_node.models.huggingface.tasks.base import Preprocessor
 from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
+from hydra_node.models.huggingface.tasks.whisper import compare_sizes
 from hydra_node.models.huggingface.warm_start import warm_start
 from hydra_node.models.hyperparameters import (
     finetuning_defaults,
@@ -38,8 +38,6 @@ from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.sample_order import open_spool
 from hydra_node.system.terminal import pluralize
-
-_READ_ROWS = 32
 
 
 def draft(
@@ -114,7 +112,7 @@ def draft(
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    check_round_trip(files, preprocessor, list(_read_rows(data, rows[:CHECKED_ROWS])))
+    check_round_trip(files, preprocessor, data, rows)
     recipe = TransformersRecipe(
         task, options.lora or 0, options.head_only, tokens, data.used_columns(), preprocessor.prompt_format
     )
@@ -124,7 +122,7 @@ def draft(
     description = f"{origin['model'][:160]} ({task}, {method})"
     drafted = Draft(
         module=module,
-        loss=preprocessor.loss_for_phones if options.browsers else preprocessor.loss,
+        loss=preprocessor.loss,
         dataset=dataset,
         feeds=feeds,
         defaults=defaults,
@@ -208,7 +206,8 @@ def _encode_rows(
     left_out = preprocessor.left_out
     is_empty = True
     readability = ReadabilityCheck(preprocessor.processor, data.used_columns())
-    for index, row in counted(_read_rows(data, chosen), len(chosen), "preparing the data for the model"):
+    rows = counted(data.read(chosen), len(chosen), "preparing the data for the model")
+    for index, row in zip(chosen.tolist(), rows, strict=True):
         try:
             with pretrained.library_errors("preprocess it"):
                 samples = list(preprocessor.encode(row))
@@ -233,8 +232,8 @@ def _encode_rows(
             f"WARNING: left out {pluralize(len(left_out), 'contributed row')} that this model cannot read, "
             f"such as row {first + 1:,}: {left_out[first]}"
         )
-    for change, rows in preprocessor.changes.items():
-        preprocessor.note(f"{pluralize(rows, 'row')} {change}")
+    for change, count in preprocessor.changes.items():
+        preprocessor.note(f"{pluralize(count, 'row')} {change}")
     if is_empty:
         raise InvalidRequestError(f"no row can be trained on: {', '.join(preprocessor.changes)}")
 
@@ -245,9 +244,3 @@ def _choose_training_rows(available: Indices, count: int, options: TrainingOptio
         return available
     note(f"the job is shorter than one epoch: using a random {count:,} of the {len(available):,} training rows")
     return available[Sampler(options.seed, len(available)).permute(np.arange(count))]
-
-
-def _read_rows(data: sharded.DatasetReader, chosen: Indices) -> Iterator[tuple[int, Row]]:
-    for start in range(0, len(chosen), _READ_ROWS):
-        indices = chosen[start : start + _READ_ROWS].tolist()
-        yield from zip(indices, data.take(indices), strict=True)

@@ -18,10 +18,7 @@ from hydra_node.compute import pretrained
 from hydra_node.compute.engine import serialization
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface import base_model, processor_files
-from hydra_node.models.recipe import (
-    WEIGHTS_FILE,
-    TransformersRecipe,
-)
+from hydra_node.models.recipe import WEIGHTS_FILE, TransformersRecipe
 
 _ADAPTER_NAME = "default"
 

@@ -2,14 +2,16 @@
 
 import copy
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 import transformers
 
 from hydra_node.compute import pretrained
+from hydra_node.compute.data.sampler import Indices
 from hydra_node.datasets.columns import Row
+from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface import processor_files
 from hydra_node.models.huggingface.tasks.base import Preprocessor
@@ -17,16 +19,19 @@ from hydra_node.models.huggingface.tasks.text import load_tokenizer
 from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.system import filesystem
 
-CHECKED_ROWS = 8
+_CHECKED_ROWS = 8
 
 
-def check_round_trip(files: Mapping[str, bytes], preprocessor: Preprocessor, rows: Sequence[tuple[int, Row]]) -> None:
+def check_round_trip(
+    files: Mapping[str, bytes], preprocessor: Preprocessor, data: DatasetReader, rows: Indices
+) -> None:
     """Export a draft's `files`, load them with plain transformers, and require the same samples for some rows.
 
     Args:
         files: The result of `processor_files.collect`.
         preprocessor: The preprocessor that has encoded the job's rows.
-        rows: Some of these rows, each with its index in the data.
+        data: The source dataset.
+        rows: The indices of the rows that were encoded. The first few are checked.
 
     Raises:
         UnsupportedModelError: The export would not load, or would read a row differently.
@@ -44,7 +49,7 @@ def check_round_trip(files: Mapping[str, bytes], preprocessor: Preprocessor, row
             reloaded = load_tokenizer(folder)
         else:
             reloaded = transformers.AutoImageProcessor.from_pretrained(folder, trust_remote_code=False, backend="pil")
-        for index, row in rows:
+        for index, row in zip(rows, data.read(rows[:_CHECKED_ROWS]), strict=False):
             if index in preprocessor.left_out:
                 continue
             if _encode(preprocessor, reloaded, row) != _encode(preprocessor, preprocessor.processor, row):

@@ -6,7 +6,6 @@ A random output layer takes most of a short job to learn, and meanwhile its grad
 
 import contextlib
 import math
-import time
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -22,6 +21,7 @@ from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.fidelity import eager
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
+from hydra_node.events import counted
 from hydra_node.models.buckets import MAX_TOKENS, MIN_LENGTH
 from hydra_node.models.draft import Draft, FrozenEmbeddings, count_trainable
 from hydra_node.models.huggingface import base_model
@@ -40,7 +40,6 @@ MAX_FITTED, MAX_SCORED = 4096, 1000  # samples
 MAX_OPERATIONS = 10**13
 """Limits the forward passes to about a minute on a laptop. A limit on time would make the result vary between runs."""
 MIN_SAMPLES_PER_CLASS = 2  # on average
-PROGRESS_SECONDS = 10.0
 _SORTED_TEXTS = 512
 _PHOTOS_AT_ONCE = 4
 
@@ -94,7 +93,7 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
         raise _CannotFitError(f"{len(training_rows):,} samples are too few for {classes:,} classes")
 
     note(f"running the model on {len(training_rows):,} samples, to fit a baseline")
-    train = _run_frozen(model, drafted, samples, training_rows, note)
+    train = _run_frozen(model, drafted, samples, training_rows)
     if not all(np.isfinite(each).all() and each.any() for each in (train.embeddings, train.features)):
         raise _CannotFitError("the model's features are zero or not finite")
     layer = base_model.output_layer(model)
@@ -107,27 +106,23 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
             _assign(layer, imitate(train.features, scores, has_bias=layer.bias is not None))
     embeddings = [train.embeddings]
     if len(validation_rows):
-        embeddings.append(_run_frozen(model, drafted, samples, validation_rows, note).embeddings)
+        embeddings.append(_run_frozen(model, drafted, samples, validation_rows).embeddings)
     rows = np.concatenate([training_rows, validation_rows])
     # An inherited output layer may number the classes differently.
     probe = None if keeps_head else baseline.layer
     return FrozenEmbeddings(rows, np.concatenate(embeddings), baseline.inverse_penalty, probe)
 
 
-def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices, note: Note) -> FrozenOutputs:
+def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices) -> FrozenOutputs:
     """Run `model` in torch on at least one of the `samples`, and return the outputs in the order of `rows`."""
     positions: list[int] = []
     outputs = []
-    reported = time.monotonic()
     # Untrained LoRA adapters add exactly zero, but would take an eighth of the time.
     without_adapters = getattr(drafted.module, "disable_adapter", contextlib.nullcontext)
     with without_adapters():
         for places, batch in _batches(drafted, samples, rows):
             positions.extend(places)
             outputs.append(_forward(model, drafted, batch))
-            if time.monotonic() > reported + PROGRESS_SECONDS:
-                note(f"ran the model on {len(positions):,} of {len(rows):,} samples")
-                reported = time.monotonic()
     order = np.argsort(positions)
     return FrozenOutputs(*(np.concatenate(parts)[order] for parts in zip(*outputs, strict=True)))
 
@@ -170,7 +165,8 @@ def _choose_rows(drafted: Draft, size: int, affordable: int) -> tuple[Indices, I
 def _batches(drafted: Draft, samples: SampleSource, rows: Indices) -> Iterator[tuple[Indices, Samples]]:
     """Yield small batches of similar length, each with the positions of its samples in `rows`."""
     size = _SORTED_TEXTS if drafted.lengths else _PHOTOS_AT_ONCE
-    for start in range(0, len(rows), size):
+    starts = range(0, len(rows), size)
+    for start in counted(starts, len(starts), "running the pretrained model", "batches"):
         read = samples.take(rows[start : start + size])
         lengths = read.lengths_or_zeros()
         longest_first = np.argsort(-lengths, kind="stable")

@@ -144,7 +144,6 @@ def test_a_template_that_never_ends_a_response_is_reported(sponsor):
     sponsor.save(untagged(BRACKETS.replace("{{ eos_token }}", "")))
     assert sponsor.targets({"messages": REASONING}) == [" A B"]
     assert any("may never stop" in note for note in sponsor.notes)
-    assert "1 row with reasoning that the model's chat template leaves out" in sponsor.notes
 
 
 def test_a_turn_that_the_template_later_rewrites_is_its_own_sample(sponsor):
@@ -152,13 +151,11 @@ def test_a_turn_that_the_template_later_rewrites_is_its_own_sample(sponsor):
     expected = [sponsor.expected(FORGETS_REASONING, REASONING[:count])[0] for count in (2, 4)]
     assert [ids for ids, _ in sponsor.samples({"messages": REASONING})] == expected
     assert sponsor.targets({"messages": REASONING}) == ["hm,A<end>", "so,B<end>"]
-    assert not any("leaves out" in note for note in sponsor.notes)
 
 
 def test_a_model_without_a_template_learns_reasoning(sponsor):
     sponsor.save(None)
     assert sponsor.targets({"messages": REASONING[:2]}) == ["<think>hm,</think>A</s>"]
-    assert not any("leaves out" in note for note in sponsor.notes)
 
 
 @pytest.mark.parametrize("adds", ["<s> $A", "<s> $A </s>"])
@@ -212,7 +209,6 @@ EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
         ({"instruction": "A", "context": "B", "response": "C", "category": "qa"}, ""),
         ({"question": "A\n\nB", "answer": "C"}, ""),
         ({"User": "A\n\nB", "Assistant": "C"}, ""),
-        ({"prompt": "A\n\nB", "completion": "C", "label": True}, ""),
         ({"thread": [{"role": "prompter", "text": "A\n\nB"}, {"role": "assistant", "text": "C", "weight": 1}]}, ""),
         ({"prompt": [*EARLIER, turn("user", "A\n\nB")], "response": "C"}, "<user>Hi</s><assistant>Ho</s>"),
     ],

@@ -158,7 +158,7 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
 def test_a_generator_has_the_loss_that_training_measures(ipfs):
     trained, loss = train(ipfs, "llama", write("data.json", ROWS[Task.CAUSAL_LM][:1] * 8), steps=3)
     [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()))
-    answer_bytes = len(ROWS[Task.CAUSAL_LM][0]["tgt"])
+    answer_bytes = len(ROWS[Task.CAUSAL_LM][0]["completion"])
     bits = loss / math.log(2) * (answer_bytes + 1)  # each byte is a token, and another token ends the answer
     assert outcome.overall.score.value == pytest.approx(bits / answer_bytes, rel=0.02)
 

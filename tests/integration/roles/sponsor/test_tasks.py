@@ -33,7 +33,7 @@ from tests.support.training.validation import measured
 # The task that each kind of data gets by default. A task that only `--task` selects needs no entry.
 ROWS: dict[Task, list[dict]] = {
     Task.TEXT_CLASSIFICATION: [{"text": "good film", "rating": 5}, {"text": "bad", "rating": 1}],
-    Task.CAUSAL_LM: [{"src": "good film", "tgt": "yes no"}, {"src": "very very bad", "tgt": "bad"}],
+    Task.CAUSAL_LM: [{"prompt": "good film", "completion": "yes no"}, {"prompt": "very very bad", "completion": "bad"}],
 }
 
 

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-import torch
 from torch import nn
 
 from hydra_node.compute.data.samples import Samples
@@ -80,32 +79,15 @@ def test_a_table_keeps_every_row_and_holds_out_only_new_ones(split):
     assert not dict(train).keys() & dict(held_out).keys()
 
 
-def test_the_inputs_of_a_sponsors_own_loss_are_told_from_its_labels(ipfs):
+def test_copies_among_a_sponsors_own_samples_stay_on_one_side(ipfs):
     def loss(module, batch):
         return (module(batch["user"]) * module(batch["item"]) - batch["wanted"]).square().sum(1)
 
     numbers = np.arange(200)
-    data = {"wanted": np.random.default_rng(0).random((200, 8)), "user": numbers % 5, "item": numbers % 8}
+    data = {"wanted": np.random.default_rng(0).random((8, 8))[numbers % 8], "user": numbers % 5, "item": numbers % 8}
     drafted = custom.draft(ipfs, nn.Embedding(8, 8), loss, data, TrainingOptions(), padding={}, license_name="none")
     train, held_out = ({(each["user"].item(), each["item"].item()) for each in side} for side in sides(ipfs, drafted))
     assert len(train) + len(held_out) == 40 and 1 <= len(held_out) <= 8 and not train & held_out
-
-
-def test_a_label_that_only_passes_through_the_outer_module_is_no_input(ipfs):
-    class Scaled(nn.Module):
-        def __init__(self):
-            super().__init__()
-            self.scale, self.layer = nn.Parameter(torch.ones(())), nn.Linear(1, 1)
-
-        def forward(self, x, y):
-            return (self.scale * self.layer(x)[:, 0] - y).square()
-
-    data = {"x": np.arange(200.0)[:, None] % 50, "y": np.random.default_rng(0).random(200)}
-    drafted = custom.draft(
-        ipfs, Scaled(), lambda module, batch: module(**batch), data, TrainingOptions(), padding={}, license_name="none"
-    )
-    train, held_out = ({each["x"].item() for each in side} for side in sides(ipfs, drafted))
-    assert held_out and not train & held_out
 
 
 def test_half_of_the_inputs_are_held_out_only_on_request(split):

@@ -17,7 +17,8 @@ from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
 from hydra_node.models import builtin
-from hydra_node.models.exported.usage import usage_code, write_description
+from hydra_node.models.exported.prediction_code import prediction_code
+from hydra_node.models.exported.weights import write_description
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, TableLayout
 from hydra_node.models.table_network import TableNetwork
 from tests.support.model_cards import card_predict
@@ -48,7 +49,7 @@ def export(folder, columns, rows, network=SmallModel.MLP):
         expected = module.eval()(features).softmax(1).numpy()
     recipe = NetworkRecipe(network, (*columns, LABEL), layout)
     save(folder, recipe, module.state_dict())
-    (folder / "README.md").write_text(f"```python\n{usage_code()}\n```", encoding="utf-8")
+    (folder / "README.md").write_text(f"```python\n{prediction_code(recipe)}\n```", encoding="utf-8")
     return expected
 
 

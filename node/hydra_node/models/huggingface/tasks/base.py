@@ -80,10 +80,6 @@ class Preprocessor(ABC):
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         """Return the "loss" of each sample, and optionally its numbers of "correct" predictions and "targets"."""
 
-    def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        """Like `loss`, in a form that takes less memory, if the task has one."""
-        return self.loss(model, batch)
-
     def special_targets(self) -> tuple[int, ...]:
         """Return the special tokens that the samples so far teach the model to write."""
         return ()

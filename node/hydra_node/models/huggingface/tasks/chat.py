@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
-from hydra_node.datasets.columns import ChatMessage
+from hydra_node.datasets.columns import ChatMessage, Column, Role, Row, with_role
 
 PLAIN_CHAT_TEMPLATE = (
     "{{ bos_token or '' }}"
@@ -64,25 +64,6 @@ class Conversation:
                 yield MaskedTokens(ids, [False] * start + response)
         yield MaskedTokens(whole, is_target)
 
-    def find_omissions(self) -> set[str]:
-        """Return descriptions of the parts that the template leaves out. Templates ignore what they do not know."""
-        omitted = set()
-        for index, message in enumerate(self.messages):
-            if "reasoning_content" in message and not self._depends_on(index, reasoning_content=PROBE):
-                omitted.add("reasoning")
-            if "name" in message and not self._depends_on(index, name=PROBE):
-                omitted.add("a speaker's name")
-            if message["role"] not in ("user", "assistant") and not self._depends_on(index, content=PROBE):
-                omitted.add("a system or other message")
-        return omitted
-
-    def _depends_on(self, index: int, **changes: Any) -> bool:
-        """Return whether changing a message changes the first sequence of `encode` that should contain it."""
-        end = 1 + response_indices(self.messages, max(index, self.context))[0]
-        changed = list(self.messages[:end])
-        changed[index] = cast(ChatMessage, changed[index] | changes)
-        return replace(self, messages=changed).text() != self.first(end).text()
-
     def _response_start(self, turn: int, ids: list[int]) -> int:
         """Return where a response begins among the `ids` of the conversation that it ends."""
         prompt = self.first(turn).ids(add_generation_prompt=True)
@@ -107,3 +88,49 @@ def response_indices(messages: Sequence[ChatMessage], start: int = 0) -> list[in
 def _common_length(left: list[int], right: list[int]) -> int:
     differences = (index for index, (one, other) in enumerate(zip(left, right, strict=False)) if one != other)
     return next(differences, min(len(left), len(right)))
+
+
+class Dialogue(NamedTuple):
+    """A row as messages.
+
+    Attributes:
+        prompt: The messages that the model only reads, even those of the assistant.
+        completion: The messages that follow, of which the model learns the assistant's. Empty without a response.
+    """
+
+    prompt: list[ChatMessage]
+    completion: list[ChatMessage]
+
+    def as_texts(self) -> tuple[str, str]:
+        """Return the prompt and the completion without their roles, for a model that has no chat template."""
+        prompt = _join([message["content"] for message in self.prompt])
+        completion = _join([message["content"] for message in self.completion])
+        return prompt, completion
+
+
+def to_dialogue(columns: Sequence[Column], row: Row) -> Dialogue:
+    """Return the system prompt, the earlier turns, the user's texts as one message, and then the response."""
+
+    def cells(role: Role, kind: str) -> list[Any]:
+        return [row[column.name] for column in with_role(columns, role) if column.kind == kind]
+
+    def turns(role: Role) -> list[ChatMessage]:
+        return [message for cell in cells(role, "messages") for message in cell or ()]
+
+    prompt = turns("prompt")
+    if questions := cells("prompt", "text"):
+        prompt.append(ChatMessage(role="user", content=_join(questions)))
+
+    completion = turns("completion") or turns("input")
+    if response := _join(cells("completion", "text")):
+        completion = [ChatMessage(role="assistant", content=response)]
+
+    system = ChatMessage(role="system", content=_join(cells("system", "text")))
+    if system["content"] and system not in (prompt or completion)[:1]:
+        prompt.insert(0, system)
+
+    return Dialogue(prompt, completion)
+
+
+def _join(texts: Sequence[str | None]) -> str:
+    return "\n\n".join(filter(None, texts))

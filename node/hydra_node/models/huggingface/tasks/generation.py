@@ -17,10 +17,11 @@ from hydra_node.models.huggingface.tasks.chat import (
     PLAIN_CHAT_TEMPLATE,
     PROBE,
     Conversation,
+    Dialogue,
     MaskedTokens,
     response_indices,
+    to_dialogue,
 )
-from hydra_node.models.huggingface.tasks.prompts import Dialogue, to_dialogue
 from hydra_node.models.huggingface.tasks.target_slots import TargetSlots
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
@@ -28,13 +29,11 @@ from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
 
 
-def language_loss(
-    model: Any, batch: Batch, slots: TargetSlots | None = None, *, for_phones: bool = False
-) -> dict[str, Tensor]:
+def language_loss(model: Any, batch: Batch, slots: TargetSlots | None = None) -> dict[str, Tensor]:
     """Return each sample's loss of predicting `label[i + 1]` from `input[: i + 1]`, summed over its targets."""
     next_tokens = functional.pad(batch["label"][:, 1:], (0, 1), value=IGNORE_INDEX)
     count = slots.count(next_tokens.shape[1]) if slots else None
-    return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens, count, for_phones=for_phones)
+    return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens, count)
 
 
 class LanguageModeling(TextPreprocessor):
@@ -86,9 +85,6 @@ class LanguageModeling(TextPreprocessor):
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         return language_loss(model, batch, self.slots)
-
-    def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        return language_loss(model, batch, self.slots, for_phones=True)
 
     def _stop_at_end_of_turn(self) -> None:
         """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""
@@ -145,8 +141,6 @@ class LanguageModeling(TextPreprocessor):
             self.changes["skipped because no assistant message follows a prompt"] += 1
             return
         conversation = Conversation(self.processor, messages[: turns[-1] + 1], prompt_length)
-        for part in sorted(conversation.find_omissions()):
-            self.changes[f"with {part} that the model's chat template leaves out"] += 1
         for tokens in conversation.encode():
             if not any(tokens.is_target):
                 raise InvalidRequestError("the model's chat template marks no token as part of the response")

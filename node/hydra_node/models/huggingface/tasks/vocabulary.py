@@ -19,13 +19,9 @@ CHUNK_TOKENS = 256
 MAX_WHOLE_LOGITS = 1 << 24
 MAX_TARGET_SHARE = 0.9
 """If more of a text's tokens are targets, picking them out saves nothing."""
-PHONE_DIVISOR = 2
-"""Divides both limits in a job for browsers, where the logits would otherwise take a third of a tab's memory."""
 
 
-def next_token_loss(
-    model: Any, tokens: Tensor, targets: Tensor, slots: int | None = None, *, for_phones: bool = False
-) -> dict[str, Tensor]:
+def next_token_loss(model: Any, tokens: Tensor, targets: Tensor, slots: int | None = None) -> dict[str, Tensor]:
     """Return the `token_loss` of a causal language model.
 
     Padding must follow each text. No token attends to later ones, so the model then needs no mask. That leaves its
@@ -36,14 +32,12 @@ def next_token_loss(
         tokens: The input IDs (B, length).
         targets: The token that follows each of them, or IGNORE_INDEX (B, length).
         slots: The most targets that a text has, for which alone logits are computed. None for all tokens.
-        for_phones: Whether to use smaller chunks.
     """
     vocabulary = len(model.get_output_embeddings().weight)
-    divisor = PHONE_DIVISOR if for_phones else 1
-    chunk_tokens = CHUNK_TOKENS // divisor
+    chunk_tokens = CHUNK_TOKENS
     has_prompts = slots is not None and slots <= MAX_TARGET_SHARE * tokens.shape[1]
     positions, wanted = _find_targets(targets, slots) if slots and has_prompts else (None, targets)
-    if wanted.numel() * vocabulary <= MAX_WHOLE_LOGITS // divisor:
+    if wanted.numel() * vocabulary <= MAX_WHOLE_LOGITS:
         chunk_tokens = wanted.numel()
     if not has_prompts and wanted.numel() <= chunk_tokens:
         return token_loss(model(input_ids=tokens, use_cache=False).logits, targets)

@@ -13,6 +13,7 @@ from torch.nn import functional
 
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface.tasks.text import load_tokenizer
+from hydra_node.models.recipe import ModelSize
 
 _KEPT_SETTINGS = (
     *("bos_token_id", "eos_token_id", "pad_token_id", "decoder_start_token_id", "no_timestamps_token_id"),
@@ -22,6 +23,13 @@ _RARE_PERCENTILE = 98  # beyond which a clip's length or pace is taken for a mis
 _MAX_LENGTH_RATIO = 2  # or one speaker's long recordings would keep the export from cutting at pauses
 _PACE_HEADROOM = 1.25  # for speakers who are faster than any in the data
 _SPARE_TOKENS = 16
+_SIZES = {"openai/whisper-tiny": (4, 384, 2), "openai/whisper-base": (6, 512, 3), "openai/whisper-small": (12, 768, 4)}
+"""The encoder's layers and their width, and the least `--memory` in GB .
+
+The memory does not depend on the data, because every job has some windows of 30 seconds.
+"""
+_ATTENTION_WIDTH = 384
+"""The width at which the products with a layer's weights take as long as the rest of the layer, which grows slower."""
 
 
 def encode_sound(model: Any, features: Tensor) -> Any:
@@ -128,3 +136,13 @@ def fit_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[int]) -> 
     # A pipeline has one limit for all clips. With max_new_tokens, every call would log a warning.
     wanted = max(2 * max(tokens), lengths["tokens_per_second"] * lengths["longest_seconds"]) + _SPARE_TOKENS
     model.generation_config.max_length = min(model.config.max_target_positions, math.ceil(wanted))
+
+
+def compare_sizes(config: Any) -> list[ModelSize]:
+    """Return the usual sizes of Whisper, beside the model that has this transformers `config`."""
+
+    def work(layers: int, width: int) -> int:
+        return layers * width * (width + _ATTENTION_WIDTH)
+
+    planned = work(config.encoder_layers, config.d_model)
+    return [ModelSize(name, work(layers, width) / planned, memory) for name, (layers, width, memory) in _SIZES.items()]

@@ -24,7 +24,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
 from hydra_node.models.exported.baseline_model import BaselineModel
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
-from hydra_node.models.exported.usage import write_description
+from hydra_node.models.exported.weights import write_description
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job

@@ -9,11 +9,9 @@ from hydra_node.datasets.exporting.card import describe_consent, escape_markdown
 from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
 from hydra_node.evaluation.results import Assessment
 from hydra_node.evaluation.validation_text import describe_results, markdown_table
-from hydra_node.models.exported import baseline_usage
 from hydra_node.models.exported.baseline_model import BaselineMethod
+from hydra_node.models.exported.prediction_code import describe_usage, prediction_code
 from hydra_node.models.exported.script import SCRIPT_FILE
-from hydra_node.models.exported.transformers_usage import describe_usage
-from hydra_node.models.exported.usage import usage_code
 from hydra_node.models.recipe import WEIGHTS_FILE, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING
@@ -62,12 +60,10 @@ def _license_header(model_license: str, terms: Sequence[DataTerms]) -> dict[str,
 
 def _usage(recipe: Recipe, baseline_method: BaselineMethod | None) -> str:
     from_a_shell = f"To try the model from a shell, run `python {SCRIPT_FILE}`, which holds the code below.\n\n"
-    if baseline_method and not isinstance(recipe, ModuleRecipe):
-        return f"{from_a_shell}```python\n{baseline_usage.usage_code(recipe, baseline_method)}\n```\n"
-    if isinstance(recipe, TransformersRecipe):
+    if isinstance(recipe, TransformersRecipe) and not baseline_method:
         return from_a_shell + describe_usage(recipe)
-    if isinstance(recipe, NetworkRecipe):
-        return f"{from_a_shell}```python\n{usage_code()}\n```\n"
+    if not isinstance(recipe, ModuleRecipe):
+        return f"{from_a_shell}```python\n{prediction_code(recipe, baseline_method)}\n```\n"
     code = f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
     return f"```python\n{code}\n```\n"
 

@@ -23,7 +23,7 @@ TEMPLATE = (
 REPLY = {"role": "assistant", "content": "yes", "reasoning_content": "since"}
 CHATS = [{"messages": [{"role": "user", "content": f"{n}?"}, REPLY]} for n in range(10)]
 IN_PARTS = [{"role": "user", "content": [{"type": "text", "text": "hi"}]}]
-PHRASES = [{"source": f"tag {letter}", "translation": "la la la"} for letter in string.ascii_lowercase]
+PHRASES = [{"prompt": f"tag {letter}", "completion": "la la la"} for letter in string.ascii_lowercase]
 REVIEWS = [{"text": "very " * n + f"{word} " * 120, "label": word} for n in range(6) for word in ("good", "bad")]
 
 

@@ -16,7 +16,7 @@ from hydra_node.datasets.columns import with_role
 from hydra_node.errors import HydraError
 from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.predictions import predict
-from hydra_node.models.exported.transformers_usage import describe_usage
+from hydra_node.models.exported.prediction_code import describe_usage
 from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens
 from hydra_node.roles.sponsor.jobs import training_data
 from tests.support.recordings import recording, tone

@@ -4,10 +4,12 @@ Its `predict` prepares an input as the job did, which a default pipeline does no
 limit, and discards a photo's transparency. No text of the sponsor enters the code.
 """
 
+from importlib import resources
+
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting.card import escape_markdown
-from hydra_node.models.exported.usage import copy_of
-from hydra_node.models.recipe import PromptFormat, Task, TransformersRecipe
+from hydra_node.models.exported.baseline_model import BASELINE_FILE, MAX_NGRAM_CHARACTERS, NGRAM_LENGTHS, BaselineMethod
+from hydra_node.models.recipe import NetworkRecipe, PromptFormat, Task, TransformersRecipe
 
 _LOAD_TEXT_MODEL = """\
 from transformers import {auto_class}, AutoTokenizer
@@ -95,18 +97,72 @@ def predict(prompt):
     tokens = model.generate(input_ids=ids, attention_mask=ids.new_ones(ids.shape))
     return tokenizer.decode(tokens[0, ids.shape[1] :], skip_special_tokens=True)
 """
+_LOAD_ARRAYS = f"""\
+import json
+from safetensors import safe_open
+
+file = safe_open("{BASELINE_FILE}", framework="numpy")
+weight, bias = file.get_tensor("weight"), file.get_tensor("bias")
+CLASSES = json.loads(file.metadata()["classes"])
+"""
+_NGRAMS = f"""\
+# pip install safetensors scikit-learn
+import unicodedata
+from sklearn.feature_extraction.text import TfidfVectorizer
+{_LOAD_ARRAYS}\
+vectorizer = TfidfVectorizer(
+    analyzer="char_wb",
+    ngram_range={NGRAM_LENGTHS},
+    sublinear_tf=True,
+    preprocessor=lambda text: unicodedata.normalize("NFKC", text[:{MAX_NGRAM_CHARACTERS}]).casefold(),
+    vocabulary=json.loads(file.metadata()["ngrams"]),
+)
+vectorizer.idf_ = file.get_tensor("idf")
+
+def predict(*texts):  # one text for each input column
+    features = vectorizer.transform([" ".join(texts)])
+    return CLASSES[(weight[:, features.indices] @ features.data + bias).argmax()]
+"""
+_CLASSIFY_EMBEDDING = """\
+    embedding = model.base_model(**inputs)[0][0].mean(dim=0).detach().numpy()
+    return CLASSES[(weight @ embedding + bias).argmax()]
+"""
+
+
+def prediction_code(recipe: NetworkRecipe | TransformersRecipe, baseline_method: BaselineMethod | None = None) -> str:
+    """Return Python code that defines the function `predict` of an export, to be run in the exported folder.
+
+    Args:
+        recipe: The recipe of the job's model.
+        baseline_method: The kind of baseline, if the export holds the baseline instead of the trained model.
+    """
+    if isinstance(recipe, NetworkRecipe):  # this code runs a baseline too
+        code = _copy_of("small_model")
+        return f'# pip install pandas pillow safetensors{code}\n\npredict = Predictor.load(".").predict\n'
+    if baseline_method is BaselineMethod.NGRAMS:
+        return _NGRAMS
+    templates = {Task.IMAGE_CLASSIFICATION: _LOAD_IMAGE_MODEL, Task.TRANSCRIPTION: _LOAD_SPEECH_MODEL}
+    loading = templates.get(recipe.task, _LOAD_TEXT_MODEL).format(auto_class=recipe.task.traits.auto_class)
+    if recipe.task.generates:
+        return loading + _generating_code(recipe)
+    reading = _READ_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _READ_TEXT
+    if baseline_method:
+        return f"{loading}\n{_LOAD_ARRAYS}{reading}{_CLASSIFY_EMBEDDING}"
+    return loading + reading + _BEST_CLASS
 
 
 def describe_usage(recipe: TransformersRecipe) -> str:
-    """Return the section's text in Markdown. Its first block of code defines `predict`."""
-    code = f"```python\n{usage_code(recipe)}```\n"
+    """Return the Markdown section of a model card that shows how to run a trained transformers model without Hydra."""
+    code = f"```python\n{prediction_code(recipe)}```\n"
     faster = _FASTER_WHISPER if recipe.task is Task.TRANSCRIPTION else ""
     return "\n".join(filter(None, (_introduction(recipe), code, faster)))
 
 
-def usage_code(recipe: TransformersRecipe) -> str:
-    """Return Python code that defines `predict`, to be run in the exported folder."""
-    return loading_code(recipe) + _predicting_code(recipe)
+def _copy_of(module: str) -> str:
+    """Return the code of a `module` of this package that imports nothing from Hydra, without its docstring."""
+    source = resources.files("hydra_node.models.exported").joinpath(f"{module}.py").read_text(encoding="utf-8")
+    _, _, code = source.split('"""', 2)
+    return code
 
 
 def _introduction(recipe: TransformersRecipe) -> str:
@@ -124,23 +180,9 @@ def _introduction(recipe: TransformersRecipe) -> str:
     return text
 
 
-def input_code(recipe: TransformersRecipe) -> str:
-    """Return the first lines of a classifier's `predict`, which turn its arguments into the model's `inputs`."""
-    return _READ_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _READ_TEXT
-
-
-def loading_code(recipe: TransformersRecipe) -> str:
-    """Return Python code that loads an export as `model`, together with its `tokenizer` or `processor`."""
-    templates = {Task.IMAGE_CLASSIFICATION: _LOAD_IMAGE_MODEL, Task.TRANSCRIPTION: _LOAD_SPEECH_MODEL}
-    template = templates.get(recipe.task, _LOAD_TEXT_MODEL)
-    return template.format(auto_class=recipe.task.traits.auto_class)
-
-
-def _predicting_code(recipe: TransformersRecipe) -> str:
-    if not recipe.task.generates:
-        return input_code(recipe) + _BEST_CLASS
+def _generating_code(recipe: TransformersRecipe) -> str:
     if recipe.task is Task.TRANSCRIPTION:
-        return copy_of("recognizer") + _TRANSCRIBE
+        return _copy_of("recognizer") + _TRANSCRIBE
     if recipe.prompt_format is PromptFormat.CHAT:
         return _ENCODE_CHAT + _CONTINUE
     ends_line = recipe.prompt_format is PromptFormat.LINE

@@ -2,20 +2,21 @@
 
 import hashlib
 import os
+import re
 import unicodedata
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path, PureWindowsPath
 from typing import Any
 
+import numpy as np
+
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles, values
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles, headings, values
 from hydra_node.datasets.readers.formats import Records
-from hydra_node.datasets.readers.media import recordings
-from hydra_node.datasets.readers.media.recordings import AUDIO_COLUMN
 from hydra_node.datasets.readers.records import Record
 from hydra_node.datasets.readers.values import Recording
 from hydra_node.system import file_names
@@ -24,6 +25,12 @@ SUFFIXES = (*images.SUFFIXES, *audio.SUFFIXES)
 _AUDIO_PATH_COLUMNS = ("file_name", "filename", "file", "path", "audio", "audio_path", "audio_filepath")
 """The recordings in a column of one of these names become the column `audio`, as they do in Hugging Face's folders."""
 _MAX_ROWS_PER_RECORDING = 1.1  # on average. A few shared files are a slip, and no sign of parts.
+AUDIO_COLUMN = "audio"
+_AUDIO_SIGNATURE = re.compile(rb"RIFF....WAVE|fLaC|OggS|ID3[\x02-\x04]|\x1aE\xdf\xa3|....ftypM4A", re.DOTALL)
+_TIME = r"((segment|seg|clip|audio|utterance|time|t)_)?({})_?(time)?_?(in_)?(s|secs?|seconds|ms|msec|milliseconds)?"
+_MILLISECONDS = r".*(ms|msec|milliseconds)"
+_DURATION = r".*(dur|len).*"
+_CLOCK = re.compile(r"(?:(?:(\d+):)?(\d+):)?(\d+(?:\.\d*)?)")
 
 
 def read_image(path: Path) -> bytes | values.UnreadFile:
@@ -89,7 +96,7 @@ class MediaFiles:
         time_columns = self._time_columns(dict.fromkeys(name for record in head for name in record))
         uses: set[tuple[str, int]] = set()  # each whole recording, with a hash of a row that names it
         for where, record in rows:
-            embedded = recordings.embedded_recordings(record)  # any path beside one is from its author's machine
+            embedded = _embedded_recordings(record)  # any path beside one is from its author's machine
             named = [name for name, cell in record.items() if name in naming or _ends_with(cell, suffixes)]
             for column in () if embedded else [name for name in named if name not in plain]:
                 written = record[column]
@@ -113,7 +120,7 @@ class MediaFiles:
 
     def _time_columns(self, names: Collection[str]) -> list[str]:
         if not self._options.parts:
-            return recordings.find_time_columns(names)
+            return _find_time_columns(names)
         given = [] if self._options.parts == "none" else self._options.parts.split(",")
         column_roles.require_columns(given, names)
         return given
@@ -138,7 +145,7 @@ class MediaFiles:
         if times:
             self._report(f"reading the part of each recording that {' and '.join(times)} give; see --parts")
         cache = self._scratch / hashlib.sha256(ascii((path, times)).encode()).hexdigest()
-        return Recording(partial(recordings.decode_file, path, times, cache), cell)
+        return Recording(partial(_decode_file, path, times, cache), cell)
 
     def _find(self, cell: str, folder: Path) -> Path | None:
         """Return the file within the source that a cell names, relative to `folder` or else by the end of its path."""
@@ -194,3 +201,64 @@ def _times_in(record: Record, columns: Sequence[str]) -> dict[str, str]:
     """Return the cells that delimit a row's part of a recording. Dates say when a form was filled in instead."""
     times = {name: values.to_name(record.get(name)) for name in columns}
     return times if any(times.values()) and not any(map(values.is_date, times.values())) else {}
+
+
+def _embedded_recordings(record: dict[str, Any]) -> dict[str, Recording]:
+    """Return the cells that hold an audio file's bytes, or either form of a Hugging Face `Audio`, by column."""
+    found = {}
+    for column, cell in record.items():
+        match cell:
+            case {"array": list(waveform), "sampling_rate": int(rate)}:
+                found[column] = Recording(partial(audio.from_waveform, np.asarray(waveform, np.float32), rate))
+            case {"bytes": bytes(data), "path": str(name)} if name.lower().endswith(audio.SUFFIXES):
+                found[column] = Recording(partial(audio.decode, data), name)
+            case {"bytes": bytes(data)} | bytes(data) if column == AUDIO_COLUMN or _AUDIO_SIGNATURE.match(data):
+                found[column] = Recording(partial(audio.decode, data))
+    return found
+
+
+def _find_time_columns(names: Collection[str]) -> list[str]:
+    """Return the column in which a part of a recording starts and that of its end or duration, or else nothing."""
+    starts = _named(names, "start|begin|onset") or _named(names, "offset")
+    ends = _named(names, "end|stop") or _named(names, "dur|duration|length") or _named(names, "offset")
+    return [starts[0], ends[0]] if starts and ends and starts != ends else []
+
+
+def _named(names: Collection[str], words: str) -> list[str]:
+    return [name for name in names if headings.matches(_TIME.format(words), name)]
+
+
+def _decode_file(path: Path, times: Mapping[str, str], cache: Path) -> audio.Clip:
+    """Return the clip of a row, and keep it on disk, so that later passes over the table need not decode it again.
+
+    Args:
+        path: The audio file.
+        times: The row's cells in the two columns that delimit a part, by column. Empty for the whole file.
+        cache: The file in which to keep the clip.
+
+    Raises:
+        InvalidDataError: The file is unreadable, or does not have that part.
+    """
+    if not cache.exists():
+        part = _to_part(times) if times else None
+        with path.open("rb") as file:
+            # FFmpeg seeks before the start of an empty file, which an open file answers with a traceback.
+            clip = audio.decode(file if file.peek(1) else b"", part)
+        cache.write_bytes(audio.to_bytes(clip))
+    return audio.from_bytes(cache.read_bytes())
+
+
+def _to_part(times: Mapping[str, str]) -> audio.Excerpt:
+    (start_column, start_cell), (end_column, end_cell) = times.items()
+    start = _to_seconds(start_column, start_cell or "0")
+    end = _to_seconds(end_column, end_cell)
+    return audio.Excerpt(start, start + end if headings.matches(_DURATION, end_column) else end)
+
+
+def _to_seconds(column: str, cell: str) -> float:
+    match = _CLOCK.fullmatch(cell.replace(",", "."))
+    if not match:
+        raise InvalidDataError(f"{column!r} is {cell[:60]!r}, which is no time", remedy=audio.PARTS_REMEDY)
+    hours, minutes, seconds = map(float, match.groups("0"))
+    is_in_milliseconds = ":" not in cell and headings.matches(_MILLISECONDS, column)
+    return seconds / 1000 if is_in_milliseconds else 3600 * hours + 60 * minutes + seconds
