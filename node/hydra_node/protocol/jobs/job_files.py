@@ -181,8 +181,7 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         pin_result(ipfs, Cid.parse(document), tag)
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin(ipfs, checkpoint, checkpoint_limit(spec), tag, "model")
-        size = sum(file.size for file in program_files(ipfs, spec))
-        pin(ipfs, Cid.parse(spec.program), with_links(size), tag, "program")
+        pin_program(ipfs, spec, tag)
 
     with settlements.explain_missing_result(
         client.history, job_id, f"job {job_id} has the certified model {checkpoint}, but it"

@@ -5,9 +5,10 @@ An item's result depends on nothing but the item: not on the machine, nor on the
 
 import abc
 import json
+import threading
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -17,17 +18,17 @@ import torch
 import transformers
 from numpy.typing import NDArray
 from PIL import Image
-from torch import Tensor
+from torch import Tensor, nn
 from torch.nn.functional import gelu
 
 from hydra_node.compute import pretrained
-from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact import backends, execution, self_test, tracing
+from hydra_node.compute.exact.graph import Array, Shape
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Batch
 from hydra_node.compute.pretrained import library_errors
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, SPEECH_FRAMES
-from hydra_node.protocol.scoring_models.runner import Runner
 
 EMBEDDING_NORM = 512
 """L2 norm of an embedding before it is rounded to int8."""
@@ -45,6 +46,54 @@ _MAX_LOG_UNITS = 2**20
 _MEL_BANDS = 80
 _SILENCE = -60  # decibels below a recording's peak
 _DECIBELS_PER_UNIT, _PEAK = 40, 1.25  # Whisper's scale, and the peak of a recording at an ordinary volume on it
+
+
+Forward = Callable[[Any, Batch], Tensor]
+"""Maps a module and a batch to a result that has one row for each sample."""
+
+
+class ExactModule:
+    """Runs a module with the same bits on every machine. Thread-safe.
+
+    Each new shape of a batch is traced into a graph, which takes up to seconds, so callers should use few shapes.
+    Batches run one at a time, each on as many threads as torch would use.
+    """
+
+    def __init__(self, module: nn.Module) -> None:
+        self._module = module
+        self._lock = threading.Lock()
+        self._traces: dict[tuple[Shape, ...], tracing.Traced] = {}
+        self._executor: execution.Executor | None = None
+
+    def run(self, forward: Forward, batch: Mapping[str, Array]) -> Array:
+        """Return `forward(module, batch)` for float32 or int32 arrays. Every call must pass the same `forward`.
+
+        Raises:
+            UnsupportedModelError: The module cannot be traced for this batch.
+            SelfTestError: This machine does not compute what the others do.
+        """
+        inputs = {f"batch/{name}": array for name, array in batch.items()}
+        shapes = tuple(array.shape for array in batch.values())
+        with self._lock:
+            if self._executor is None:
+                self._executor = self._create_executor()
+            if shapes not in self._traces:
+                self._traces[shapes] = self._trace(forward, batch)
+            graph, constants = self._traces[shapes]
+            return self._executor.run(graph, inputs | constants)["result"]
+
+    def _create_executor(self) -> execution.Executor:
+        self_test.check()
+        trainable, frozen = tracing.state(self._module)
+        return backends.executor(trainable | frozen, threads=torch.get_num_threads())
+
+    def _trace(self, forward: Forward, batch: Mapping[str, Array]) -> tracing.Traced:
+        def outputs(module: nn.Module, inputs: Batch) -> dict[str, Tensor]:
+            return {"result": forward(module, inputs)}
+
+        example = {name: torch.tensor(array) for name, array in batch.items()}
+        with library_errors("run the model"):
+            return tracing.trace_forward(self._module, outputs, example)
 
 
 class ScoringModel(abc.ABC):
@@ -70,7 +119,7 @@ class ScoringModel(abc.ABC):
             with seeded(0):
                 module = pretrained.build(model_class, self.config, tensors, 2 * size, unused="pooler.")
             self._read_settings(files)
-        self._runner = Runner(module.get_submodule(self.part).eval())
+        self._runner = ExactModule(module.get_submodule(self.part).eval())
 
     def time_item(self, text_bytes: int) -> float:
         """Return the seconds that the largest item takes here, since the size of the files does not bound them."""

@@ -15,7 +15,7 @@ from transformers.models.t5.modeling_t5 import T5Attention
 from hydra_node.compute.exact.fused import executor
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.protocol.scoring_models import catalog, models
-from hydra_node.protocol.scoring_models.runner import Runner
+from hydra_node.protocol.scoring_models.models import ExactModule
 from tests.support.hub import require_model
 from tests.support.machines import start_machine
 from tests.support.training.pretrained import save_model
@@ -108,12 +108,12 @@ def test_t5_assigns_its_usual_buckets_to_relative_positions() -> None:
     """Several positions lie exactly on a boundary, where the last bit of a logarithm decides."""
     bucket = T5Attention._relative_position_bucket
     positions = np.arange(-200, 200, dtype=np.int32)
-    exact = Runner(torch.nn.Module()).run(lambda _, batch: bucket(batch["positions"]), {"positions": positions})
+    exact = ExactModule(torch.nn.Module()).run(lambda _, batch: bucket(batch["positions"]), {"positions": positions})
     assert exact.tolist() == bucket(torch.tensor(positions)).tolist()
 
 
 def test_model_with_an_unknown_operator_is_refused() -> None:
-    runner = Runner(torch.nn.Linear(2, 2))
+    runner = ExactModule(torch.nn.Linear(2, 2))
     with pytest.raises(UnsupportedModelError, match="lgamma"):
         runner.run(lambda module, batch: module(batch["x"]).lgamma(), {"x": np.ones((1, 2), np.float32)})
 
