@@ -39,7 +39,7 @@ PHONE = Machine("phone", Home())
 *STAYING, LEAVING = VALIDATORS
 GUESTS = (*VALIDATORS, VOLUNTEER, WINDOWS, GATEWAY, CHEAT)
 WITH_WALLETS = (SPONSOR, *GUESTS)
-CHECKS_OF_THE_CHAIN = ("chain", "history", "logs", "transactions", "seeds", "clock", "fees", "balance")
+CHECKS_OF_THE_CHAIN = ("chain", "seeds", "clock", "fees", "balance")
 """Where the doctor rightly complains of the endpoint, and of the skipped time."""
 
 

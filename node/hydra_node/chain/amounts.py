@@ -99,7 +99,6 @@ HYDRA_TOKEN = Currency("HYDRA", 18)
 """The token of devnets and demos. Code that can meet other deployments uses `ChainClient.currency`."""
 BASE_UNITS = Currency("base units", 0)
 """A currency that formats amounts as plain wei, for use without a deployment."""
-_GWEI = Currency("gwei", 9)
 
 
 def split_amount(text: str) -> tuple[str, str, str]:
@@ -121,11 +120,6 @@ def parse_max_fee(text: str) -> int:
     raise InvalidAmountError(
         f"{text[:80]!r} is not a valid fee cap", expected='the most that one transaction may cost, such as "0.05 ETH"'
     )
-
-
-def format_gas_price(wei: int) -> str:
-    """Format wei per gas exactly, as in "1.5 gwei"."""
-    return _GWEI.format(wei, "exact")
 
 
 def format_coin(wei: int, rounding: Rounding = "down") -> str:

@@ -13,7 +13,7 @@ import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import JobOpened
-from hydra_node.chain.contracts import actions, requirements
+from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts import client as connecting
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.enums import Role
@@ -26,7 +26,6 @@ from hydra_node.chain.tx.transactions import ContractCall, FeeCapError, Insuffic
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.cli.console.groups import INTERRUPTED
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
-from hydra_node.errors import HydraError
 from tests.support.chain.committee import CAMPAIGN, JOB
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.faults import (
@@ -197,7 +196,6 @@ def test_log_range_shrinks_under_any_status(world: World, refusal: Reply) -> Non
     opened = actions.open_job(world.account.client, JOB, CAMPAIGN)
     world.inject(limit, "eth_getLogs", times=10_000)
     assert jobs_of(world.connect()) == [opened]
-    assert "limited to about" in requirements.check_log_ranges(world.connect())
 
 
 def test_gap_in_an_answer_is_not_stored(world: World) -> None:
@@ -259,18 +257,6 @@ def test_one_head_of_another_chain_does_not_make_all_nodes_seem_to_lag(world: Wo
     assert jobs_of(client) == [opened]
 
 
-def test_doctor_names_what_an_endpoint_lacks(world: World) -> None:
-    client = world.connect(patience=0.3)
-    assert "reach back" in requirements.check_history(client)
-    assert "gas costs" in requirements.check_transactions(client)
-    world.inject(instead(error("no such method", -32601)), SEND)
-    with pytest.raises(HydraError, match="accepts no transactions"):
-        requirements.check_transactions(client)
-    world.inject(instead(Reply({"result": []})), "eth_getLogs", times=10_000)
-    with pytest.raises(RpcUnavailableError, match="left out logs"):
-        requirements.check_history(client)
-
-
 def test_trickled_answer_times_out(world: World) -> None:
     world.proxy.plan.rule = HOSTED_FAULTS["trickle"]
     with pytest.raises(RpcUnavailableError, match="timeout"):
@@ -323,7 +309,7 @@ def test_deploy_and_doctor_work_under_faults(world: World) -> None:
     deployed = run_in(world.folder, "deploy", str(file), "--profile=testnet", rpc, "--yes")
     assert deployed.returncode == 0, deployed.stderr
     findings = json.loads(run_in(world.folder, "doctor", f"--deployment={file}", rpc, "--json").stdout)["items"]
-    assert {"chain", "history", "logs", "transactions"} <= {each["check"] for each in findings if each["ok"]}, findings
+    assert {"chain", "clock"} <= {each["check"] for each in findings if each["ok"]}, findings
 
 
 # Last, because they lengthen the history that every other test reads.

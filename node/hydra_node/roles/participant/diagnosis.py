@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from hydra_node.chain.amounts import format_coin
-from hydra_node.chain.contracts import beacon, releases, requirements
+from hydra_node.chain.contracts import beacon, releases
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Role
@@ -180,12 +180,9 @@ def _check_key(session: Session) -> str:
 
 
 def check_chain(client: ChainClient, session: Session) -> list[Finding]:
-    """Check the contracts, what the endpoint offers, the clock skew and the wallet's balances."""
+    """Check the contracts, the seeds, the clock skew and the wallet's balances."""
     return [
         run_check("chain", partial(check_contracts, client.deployment)),
-        run_check("history", partial(requirements.check_history, client)),
-        run_check("logs", partial(requirements.check_log_ranges, client)),
-        run_check("transactions", partial(requirements.check_transactions, client)),
         run_check("seeds", partial(beacon.check_relays, client)),
         run_check("clock", lambda: _compare_clocks(client)),
         run_check("fees", lambda: check_fees(client, session.max_fee)),
