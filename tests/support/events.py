@@ -36,7 +36,7 @@ class FakeHistory(EventIndex):
     def __init__(self, *events: ContractEvent) -> None:
         super().__init__()
         self.replace_from(0, events, sys.maxsize)
-        self.head = 0
+        self.latest_block_number = 0
         self.now = 0
         self.is_hosted = False
         self.rollbacks = ()

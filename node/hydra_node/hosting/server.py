@@ -131,7 +131,7 @@ class RunningHost:
 
         Meanwhile, cancel whatever a removed member has opened.
         """
-        funds = await asyncio.to_thread(Treasury.connect, self._folder, repairs_outbox=True)
+        funds = await asyncio.to_thread(Treasury.connect, self._folder)
         deployment = await asyncio.to_thread(funds.deploy)
         self._contracts = (funds, deployment)
         book = self._book

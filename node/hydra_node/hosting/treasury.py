@@ -81,10 +81,10 @@ class Treasury:
     sender: Sender
 
     @classmethod
-    def connect(cls, folder: HostFolder, *, repairs_outbox: bool = False) -> Self:
+    def connect(cls, folder: HostFolder) -> Self:
         rpc = Rpc(folder.access(OPERATOR).url, chain_id=HOSTED_CHAIN)
         outbox = private_directory(folder.path / "treasury")
-        return cls(folder, rpc, Sender(rpc, wallet_of(folder), outbox, repairs_outbox=repairs_outbox))
+        return cls(folder, rpc, Sender(rpc, wallet_of(folder), outbox))
 
     def deploy(self) -> Deployment:
         """Deploy the contracts unless the network has them. Raises HydraError if they are lost."""

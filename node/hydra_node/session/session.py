@@ -38,8 +38,6 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 DEFAULT_WALLET = "me"
 STOPPING_PATIENCE_SECONDS = 3.0
-LEDGERS_FOLDER = "ledgers"
-"""Where a gateway keeps its books, within the node's data directory."""
 
 
 class NoNetworkError(HydraError):
@@ -319,8 +317,6 @@ class Session:
             self.accounts_folder,
             max_fee=self.max_fee,
             patience=math.inf if daemon else None,
-            # Only the outbox tells which of its visitors a gateway has paid.
-            repairs_outbox=daemon and not (self.node_folder / LEDGERS_FOLDER).exists(),
             only_to_withdraw=self.only_to_withdraw,
         )
         chain.drand_relays = self.config.drand

@@ -142,13 +142,6 @@ class Outbox:
         with self._lock:
             self._db.close()
 
-    def check(self) -> None:
-        """Read the whole file. Raises `DamagedOutboxError`."""
-        (verdict,) = self._execute("PRAGMA integrity_check(1)")[0]
-        if verdict != "ok":
-            raise self._damaged(verdict)
-        self.entries()
-
     def entry(self, number: int) -> OutboxEntry:
         """Return an entry by number. Raises `HydraError`."""
         found = self._select("number = ?", number) if 0 < number <= _MAX_SQLITE_INTEGER else []
