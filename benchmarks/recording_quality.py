@@ -222,7 +222,7 @@ def main() -> None:
     if options.clips is None and affordable > FEWEST_CLIPS:
         sample = read_sample(options.archive, min(affordable, MOST_CLIPS), random)
     paths = {} if options.no_model else catalog.in_folder(locate(catalog.SPEECH_ENCODER, note)[0])
-    meter = ClipMeter.load({name: path.read_bytes() for name, path in paths.items()}, languages=())
+    meter = ClipMeter({name: path.read_bytes() for name, path in paths.items()}, languages=())
     settings = {"archive": options.archive.name, "clips": len(sample), "seed": options.seed, "has_model": bool(paths)}
     rows = []
     with threadpool_limits(1):

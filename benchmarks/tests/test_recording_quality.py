@@ -38,7 +38,7 @@ def test_the_sample_is_bounded_and_follows_from_the_seed(tmp_path: Path, folders
 def test_each_fault_has_its_recall(tmp_path: Path) -> None:
     random = np.random.default_rng(0)
     sample = read_sample(pack(tmp_path, ["train", "test"]), 40, random)
-    rows = recording_quality.run(ClipMeter.load({}, ()), sample, random)
+    rows = recording_quality.run(ClipMeter({}, ()), sample, random)
     recalls = {row["case"]: row["median"] for row in rows if row["metric"] == "recall"}
     assert list(recalls) == list(Spoiling)
     assert recalls["silence"] == recalls["clipping"] == 1

@@ -19,7 +19,7 @@ from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.trainer.session import OMITTED_FRACTION, TrainingSession
-from hydra_validator.audit.lottery import Lottery
+from hydra_validator.audit.seating import Lottery
 from tests.attacks.accounts import close_accounts
 from tests.support.allreduce.byzantine_members import censor
 from tests.support.training.cheats import Cheat

@@ -142,16 +142,14 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
         judge = judge_for(services, job_id)
         if isinstance(judge, CampaignJudge):
             extras.require(extras.Extra.VALIDATOR)  # the sandbox would report a missing library as a crash
-        results: list[ResultProposed | RoundSettled] = [
-            *history.find(ResultProposed, job_id=job_id),
-            *history.find(RoundSettled, job_id=job_id),
-        ]
-        results.sort(key=lambda event: event.position())
+        results: list[ResultProposed | RoundSettled] = [*history.find(ResultProposed, job_id=job_id)]
+        results += history.find(RoundSettled, job_id=job_id)
         if not results:
             raise HydraError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
+        latest = max(results, key=lambda event: event.position())
         deadline = watch.now + max(MIN_CHECK_SECONDS, lifecycle.job_state(history, job_id).window)
         async with in_background(judge.run()):
-            check = await judge.check(proposal_of(history, results[-1]), deadline)
+            check = await judge.check(proposal_of(history, latest), deadline)
     # Backers need not serve inputs after appeals have ended.
-    final = watch.find(RoundSettled, vote_id=results[-1].vote_id)
-    return results[-1], Opinion.UNKNOWN if final and check is Opinion.WITHHELD else check
+    final = watch.find(RoundSettled, vote_id=latest.vote_id)
+    return latest, Opinion.UNKNOWN if final and check is Opinion.WITHHELD else check

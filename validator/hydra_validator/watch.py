@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, TypeVar
 
 from hydra_node.chain.bindings.base import ContractEvent, E
@@ -37,7 +37,7 @@ class Watch:
         self._history = client.history
         self._seeds: dict[bytes, bytes] = {}  # by block hash
         self._final_time = 0  # of the latest block that is known to be final, and whose events are known to be complete
-        self._final_at_head = (-1, 0)  # a head, and the time of the block that was final below it
+        self._time_of_final_block = lru_cache(1)(lambda number: int(client.rpc.w3.eth.get_block(number)["timestamp"]))
         self._updated = asyncio.Condition()
         self._threads = ShrinkingPool(CHAIN_THREADS, "chain")
 
@@ -100,13 +100,8 @@ class Watch:
         depth = finality_depth(self.client.deployment.chain_id)
         if not depth:
             return self.now
-        head, final_time = self._final_at_head
-        if head != self._history.latest_block_number:
-            head = self._history.latest_block_number
-            final = max(self.client.deployment.block, head - depth)
-            final_time = self.client.rpc.w3.eth.get_block(final)["timestamp"]
-            self._final_at_head = (head, final_time)
-        return min(self.now, final_time)
+        final = max(self.client.deployment.block, self._history.latest_block_number - depth)
+        return min(self.now, self._time_of_final_block(final))
 
     async def until_time(self, timestamp: int) -> None:
         """Wait until chain time has reached `timestamp`."""

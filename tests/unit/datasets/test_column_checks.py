@@ -289,7 +289,7 @@ def test_a_campaign_collects_system_prompts(tmp_path):
         items = to_items(table, view.columns)
     # Otherwise a copy would pass for new with another system prompt.
     assert "Be brief." not in view.prompt_and_reply(items[0])[0]
-    pairs = TextEncoder.fit(view, ScoringModels(), items, seed=0).pairs
+    pairs = TextEncoder(view, ScoringModels(), items, seed=0).pairs
     assert ("the", "bus") in pairs and ("be", "brief") not in pairs
     assert len(items) == ROWS and view.system_prompts(items[0]) == {"Be brief."}
     assert view.text(items[0]).startswith("the bus")

@@ -210,9 +210,8 @@ class Backlog:
         if self.is_best_effort or not self.sampling.spec.audit_rate:
             return
         queued = max(0.0, self._expected_idle_at - now)
-        self._expected_idle_at = (
-            now + queued + PACE_MARGIN * self.sampling.expected_samples(work) / timing.samples_per_s
-        )
+        expected = self.sampling.expected_samples(work)
+        self._expected_idle_at = now + queued + PACE_MARGIN * expected / timing.samples_per_s
         # The drawn contribution waits for the queue and for one that is already running, and then takes its own time.
         largest = max(work.samples.values(), default=0) / timing.samples_per_s
         delay = min(queued + 2 * largest + timing.accusation_seconds, timing.longest_delay)

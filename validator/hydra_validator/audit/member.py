@@ -40,11 +40,10 @@ from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Sampling
 from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
-from hydra_validator.audit.lottery import Lottery
 from hydra_validator.audit.moves import HeadMover
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
 from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
-from hydra_validator.audit.seating import SeatAllocator, SeatView, applicants_to_poll
+from hydra_validator.audit.seating import Lottery, SeatAllocator, SeatView, applicants_to_poll
 from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import ValidatorTopic

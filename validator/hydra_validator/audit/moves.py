@@ -162,7 +162,9 @@ class HeadMover:
         follows_head = proposal.link == self._certifier.head.link
         signature = b""
         if move is not None and follows_head and await self._endorses(wallets[peer], move):
-            signature = self._client.sign_message(self._digest_of(proposal.link, move))
+            signature = self._client.sign_message(
+                move_digest(self._client.deployment, self._job_id, proposal.link, move)
+            )
         online = tuple(self._certifier.trainers.online)[:MAX_NAMED_ONLINE]
         return Message(msgspec.msgpack.encode(_Answer(signature, online)))
 
@@ -205,7 +207,7 @@ class HeadMover:
 
     async def _collect_signatures(self, link: bytes, move: Move) -> list[bytes] | None:
         """Ask those that have not signed yet. Return as soon as a quorum has, so that no absent member delays it."""
-        digest = self._digest_of(link, move)
+        digest = move_digest(self._client.deployment, self._job_id, link, move)
         if digest != self._digest:
             self._digest = digest
             self._signatures = {self._client.address: self._client.sign_message(digest)}
@@ -262,9 +264,6 @@ class HeadMover:
             return False  # another member was faster
         history.refresh()
         return True
-
-    def _digest_of(self, link: bytes, move: Move) -> bytes:
-        return move_digest(self._client.deployment, self._job_id, link, move)
 
     def _announce(self, head: CertifiedHead, move: Move) -> None:
         report = self._bench.report

@@ -180,9 +180,6 @@ class TrainingRound:
             slashed=self._enrollment.slashed,
             segments=segments,
             is_cut_short=len(segments) < len(self.certifications),
-            judgments={},
-            false_steps=[],
-            model="",
             replayed_steps=vote.replayed_steps(),
         )
 

@@ -162,17 +162,17 @@ class _StepReplay:
     seconds: float = 0.0
 
 
-@dataclass
 class _Loaded:
     """What a child keeps between calls."""
 
-    ipfs: IpfsClient
-    job: TrainingJob
-    device: str
-    journal: Journal
-    follower: Follower | None = None
-    rewound: TrainState | None = None
-    step_replay: _StepReplay | None = None
+    def __init__(self, setting: Setting) -> None:
+        self.ipfs = PipedClient()
+        self.job = _open_job(self.ipfs, setting)
+        self.device = setting.device
+        self.journal = Journal(Path(setting.journal))
+        self.follower: Follower | None = None
+        self.rewound: TrainState | None = None
+        self.step_replay: _StepReplay | None = None
 
     @functools.cached_property
     def model(self) -> FlatModel:
@@ -184,11 +184,7 @@ class _Loaded:
         return self.follower
 
 
-@functools.lru_cache(maxsize=1)
-def _load(setting: Setting) -> _Loaded:
-    ipfs = PipedClient()
-    job = _open_job(ipfs, setting)
-    return _Loaded(ipfs, job, setting.device, Journal(Path(setting.journal)))
+_load = functools.lru_cache(maxsize=1)(_Loaded)
 
 
 def prepare(setting: Setting) -> None:

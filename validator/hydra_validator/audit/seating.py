@@ -5,12 +5,15 @@ for what a member has seen for itself: the trainer is absent, or has failed in a
 steps is no reason, because the leader decides whose work they include.
 """
 
+import hashlib
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from hydra_node.chain.bindings.events import TrainerJoined
 from hydra_node.chain.bindings.structs import Seating
 from hydra_node.protocol.jobs.certified_head import CertifiedHead
+from hydra_node.protocol.jobs.registration import JoinedTrainers
 from hydra_validator.audit.certifier import GATHER_SECONDS
 from hydra_validator.audit.timing import AuditTiming
 
@@ -18,6 +21,37 @@ MIN_OBSERVATIONS = 10
 """How often a member must have found a trainer absent. A member that was suspended has seen nothing meanwhile."""
 PAGE_SIZE = 32
 PAGE_SECONDS = 10
+
+
+class Lottery:
+    """The random order of a job's trainers. Every committee member computes the same one."""
+
+    def __init__(self) -> None:
+        # By event and not by wallet, because a reorganization of the chain can move a join to another seed.
+        self._lots: dict[TrainerJoined, bytes] = {}
+
+    async def draw(self, enrollment: JoinedTrainers, seed_after: Callable[[TrainerJoined], Awaitable[bytes]]) -> None:
+        """Draw the lots that are missing, waiting for each seed. Raises whatever `seed_after` does."""
+        # In the chain's order, and also for those who have left. One that returns would otherwise wait behind a
+        # latecomer's seed, and hold up the first roster until honest trainers give up.
+        for joined in enrollment.first_joins.values():
+            if joined not in self._lots:
+                seed = await seed_after(joined)
+                self._lots[joined] = hashlib.sha256(seed + f"lot:{joined.job_id}:{joined.trainer}".encode()).digest()
+
+    def order(self, enrollment: JoinedTrainers) -> list[str]:
+        """Return the wallets of the seated and waiting trainers whose lot is drawn, beginning with the winner."""
+        drawn = [joined for joined in _applications(enrollment) if joined in self._lots]
+        return [joined.trainer for joined in sorted(drawn, key=self._lots.__getitem__)]
+
+    def is_drawing(self, enrollment: JoinedTrainers, closes_at: float, now: int) -> bool:
+        """Return whether a trainer may still apply in time, or has done so and lacks its lot. Times are the chain's."""
+        in_time = (joined for joined in _applications(enrollment) if joined.timestamp <= closes_at)
+        return now < closes_at or any(joined not in self._lots for joined in in_time)
+
+
+def _applications(enrollment: JoinedTrainers) -> list[TrainerJoined]:
+    return [enrollment.first_joins[wallet] for wallet in (enrollment.active() | enrollment.waiting()).values()]
 
 
 def applicants_to_poll(queue: Sequence[str], online: Collection[str], seats: int, unix_time: float) -> set[str]:

@@ -7,7 +7,7 @@ those are, and whomever they were shown to, honest jurors cast the same ballot.
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -62,9 +62,9 @@ class RoundInputs:
     previous: SettlementDocument
     segments: Sequence[PaidSegment]
     is_cut_short: bool
-    judgments: Mapping[int, Judgment]
-    false_steps: Sequence[int]
-    model: str
+    judgments: Mapping[int, Judgment] = field(default_factory=dict)
+    false_steps: Sequence[int] = ()
+    model: str = ""
     slashed: frozenset[str] = frozenset()
     replayed_steps: int | None = None
 

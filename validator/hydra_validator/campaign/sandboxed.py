@@ -34,10 +34,10 @@ from hydra_validator.scoring import rule
 from hydra_validator.scoring.score import (
     NO_MODELS,
     CampaignScore,
+    CampaignScorer,
     RevealedSubmission,
     SubmissionScore,
     check_reference,
-    fit_scorer,
     score_campaign,
 )
 
@@ -299,7 +299,7 @@ class _ArrivalChecker:
         self.policy = CampaignPolicy.from_bytes(policy)
         reference = load_reference(self.ipfs, self.policy)
         options = _scorer_options(self.ipfs, self.policy, reference, cache)
-        self.scorer = fit_scorer(reference, self.policy.view, seed=0, **options)
+        self.scorer = CampaignScorer(reference, self.policy.view, seed=0, **options)
 
     def measure(self, found: Sequence[items.Item], scored: SubmissionScore) -> dict[int, ClipMeasures]:
         """Return the measures of a submission's well-formed recordings, by their places."""
@@ -315,7 +315,7 @@ class _ArrivalChecker:
     def _meter(self) -> "ClipMeter":
         from hydra_validator.scoring.sound.measures import ClipMeter  # needs the validator extra
 
-        return ClipMeter.load(_read_models(self.ipfs, self.policy).get("encoder", {}), self.policy.languages)
+        return ClipMeter(_read_models(self.ipfs, self.policy).get("encoder", {}), self.policy.languages)
 
 
 _arrival_checker = cache(_ArrivalChecker)
@@ -324,7 +324,7 @@ _arrival_checker = cache(_ArrivalChecker)
 def _scorer_options(
     ipfs: IpfsClient, policy: CampaignPolicy, reference: Sequence[items.Item], cache: str
 ) -> dict[str, Any]:
-    """Return the arguments of `fit_scorer` that a policy determines."""
+    """Return the arguments of `CampaignScorer` that a policy determines."""
     return {
         # A scorer that cannot learn from its reference runs no model, and then need not even import torch.
         "models": NO_MODELS if is_reference_too_small(policy.view, reference) else load_models(ipfs, policy),

@@ -38,9 +38,8 @@ def top_up(services: Services, target: int) -> None:
     total = max(present, target)
     missing = total - present
     if not total:
-        raise HydraError(
-            f"{client.address} has no validator stake", remedy=f'pass --stake, such as "400 {client.currency.symbol}"'
-        )
+        remedy = f'pass --stake, such as "400 {client.currency.symbol}"'
+        raise HydraError(f"{client.address} has no validator stake", remedy=remedy)
     try:
         resources.check_machine(client.escrow.limits(), services.host.store)
     except resources.MachineTooSmallError as error:

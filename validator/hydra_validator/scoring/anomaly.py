@@ -7,8 +7,6 @@ items are from each other.
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Self
 
 import numpy as np
 from sklearn.ensemble import IsolationForest
@@ -35,7 +33,6 @@ _WEAK_IN_ABSENT_GROUP, _WEAK_OFF_TOPIC = 0.3, 0.7  # the first is in addition to
 _SAMPLE, _NOISE_ROWS = 1024, 64
 
 
-@dataclass(frozen=True, slots=True)
 class AnomalyDetector:
     """Scores how unusual an item is: the sum of three measures, each in units of the reference's own spread.
 
@@ -46,26 +43,21 @@ class AnomalyDetector:
     `usual` holds the measures (3, n) of the reference, each taken without the item itself.
     """
 
-    features: Features
-    core: Features
-    forests: list[IsolationForest]
-    usual: Integers
-
-    @classmethod
-    def fit(cls, features: Features, seed: int) -> Self:
+    def __init__(self, features: Features, seed: int) -> None:
         """Fit on the reference's `features` (n, d)."""
+        self.features = features
+        self.forests = [IsolationForest(n_estimators=_TREES, random_state=seed + fold) for fold in range(_FOLDS)]
         folds = np.arange(len(features)) % _FOLDS
         isolation = np.zeros(len(features), np.int64)
-        forests = []
-        for fold in range(_FOLDS):
-            forest = IsolationForest(n_estimators=_TREES, random_state=seed + fold)
-            forests.append(forest.fit(features[folds != fold].astype(np.float32)))
+        for fold, forest in enumerate(self.forests):
+            forest.fit(features[folds != fold].astype(np.float32))
             isolation[folds == fold] = _isolation(forest, features[folds == fold])
         in_core = np.argsort(np.argsort(isolation, kind="stable")) < len(features) * 9 // 10
-        to_core = nearest(features, features[in_core], _NEIGHBORS + 1)
+        self.core = features[in_core]
+        to_core = nearest(features, self.core, _NEIGHBORS + 1)
         to_core = np.where(in_core[:, None], to_core[:, 1:], to_core[:, :-1])
         to_nearest = nearest(features, features, 1, leave_one_out=True)
-        return cls(features, features[in_core], forests, np.stack([_total(to_nearest), _total(to_core), isolation]))
+        self.usual: Integers = np.stack([_total(to_nearest), _total(to_core), isolation])
 
     def score(self, features: Features) -> Integers:
         """Return the anomaly score (n,) of each row, which is about 0 for a typical one."""
@@ -88,7 +80,6 @@ class AnomalyDetector:
         return np.asarray(to_nearest + to_core + isolation // 2)
 
 
-@dataclass(frozen=True, slots=True)
 class Affinity:
     """How much an embedding has in common with a class as a whole: its product with the mean of the nearest class.
 
@@ -101,12 +92,7 @@ class Affinity:
         honest_rate: The share of an absent group that may be weak.
     """
 
-    centers: Values
-    limits: Values
-    honest_rate: float
-
-    @classmethod
-    def fit(cls, reference: Rows) -> Self:
+    def __init__(self, reference: Rows) -> None:
         """Fit on the items of classes that have several."""
         centers, limits, weak = [], [], []
         for label in np.unique(reference.labels):
@@ -116,7 +102,9 @@ class Affinity:
             centers.append(total / len(members))
             limits.append(_WEAK_AFFINITY * percentile(usual, 50))
             weak.append(usual < limits[-1])
-        return cls(np.array(centers).T, np.array(limits), rate(np.concatenate(weak)) + _WEAK_IN_ABSENT_GROUP)
+        self.centers: Values = np.array(centers).T
+        self.limits: Values = np.array(limits)
+        self.honest_rate = rate(np.concatenate(weak)) + _WEAK_IN_ABSENT_GROUP
 
     def reject(self, features: Features) -> Mask:
         """Return which items of one submission are off topic."""
@@ -125,7 +113,6 @@ class Affinity:
         return select_junk(shortfall, shortfall > 0, self.honest_rate, _WEAK_OFF_TOPIC)
 
 
-@dataclass(frozen=True, slots=True)
 class TopicBoundary:
     """How far a campaign's topic reaches beyond its reference.
 
@@ -138,26 +125,20 @@ class TopicBoundary:
         affinity: The measure for a whole submission, if the features are embeddings.
     """
 
-    reference: Rows
-    remote: float
-    remote_by_class: dict[int, float]
-    unrelated: float
-    affinity: Affinity | None
-
-    @classmethod
-    def fit(cls, reference: Rows, rare_classes: Sequence[int], *, are_embeddings: bool) -> Self:
+    def __init__(self, reference: Rows, rare_classes: Sequence[int], *, are_embeddings: bool) -> None:
         """Find the limits for a reference in random order."""
+        self.reference = reference
         usual = _to_nearest_other(reference.features[:_SAMPLE], reference.features)
         unrelated = min(typical_distance(reference.features), _distance_of_scrambled(reference))
         edge, extreme = percentile(usual, _UNFAMILIAR_PERCENTILE), percentile(usual, 98)
-        remote = max(extreme, edge + _REMOTE * (unrelated - edge))
-        by_class = {}
+        self.unrelated = max(unrelated, _MARGIN * percentile(usual, 99))
+        self.remote = max(extreme, edge + _REMOTE * (unrelated - edge))
+        self.remote_by_class: dict[int, float] = {}
         for label in np.flatnonzero(np.bincount(reference.labels) >= _KNOWN_CLASS).tolist():
             spread = typical_distance(reference.features[reference.labels == label])
-            by_class[label] = max(extreme, min(remote, _CLASS_REACH * spread))
+            self.remote_by_class[label] = max(extreme, min(self.remote, _CLASS_REACH * spread))
         covered = reference.take(~np.isin(reference.labels, rare_classes))
-        affinity = Affinity.fit(covered) if are_embeddings and covered else None
-        return cls(reference, remote, by_class, max(unrelated, _MARGIN * percentile(usual, 99)), affinity)
+        self.affinity = Affinity(covered) if are_embeddings and covered else None
 
     def find_unrelated(self, rows: Rows) -> Mask:
         """Return which items are off topic whatever their submission."""
@@ -175,7 +156,6 @@ class TopicBoundary:
         return rejected
 
 
-@dataclass(frozen=True, slots=True)
 class TableTopic:
     """A table's columns already fix its topic, so a row is off it only if its numbers are as isolated as noise.
 
@@ -184,19 +164,16 @@ class TableTopic:
         remote: The distance to the nearest other row that most rows of uniform noise exceed.
     """
 
-    numbers: Features
-    remote: float
-
-    @classmethod
-    def fit(cls, numbers: Features) -> Self:
+    def __init__(self, numbers: Features) -> None:
         """Find the limit for a reference in random order."""
-        if not numbers.size:
-            return cls(numbers, math.inf)
-        low, high = numbers.min(axis=0), numbers.max(axis=0).astype(np.int64)
-        noise = np.random.RandomState(0).randint(low, high + 1, (_NOISE_ROWS, len(low)), np.int64).astype(np.int8)
-        of_noise = _to_nearest_other(noise, np.concatenate([numbers, noise]))
-        usual = _to_nearest_other(numbers[:_SAMPLE], numbers)
-        return cls(numbers, max(percentile(usual, 95), percentile(of_noise, 50) * 0.6))
+        self.numbers = numbers
+        self.remote = math.inf
+        if numbers.size:
+            low, high = numbers.min(axis=0), numbers.max(axis=0).astype(np.int64)
+            noise = np.random.RandomState(0).randint(low, high + 1, (_NOISE_ROWS, len(low)), np.int64).astype(np.int8)
+            of_noise = _to_nearest_other(noise, np.concatenate([numbers, noise]))
+            usual = _to_nearest_other(numbers[:_SAMPLE], numbers)
+            self.remote = max(percentile(usual, 95), percentile(of_noise, 50) * 0.6)
 
     def find_unrelated(self, rows: Rows) -> Mask:
         """Return no row, since none is off topic on its own."""

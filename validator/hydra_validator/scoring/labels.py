@@ -14,7 +14,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Self
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -48,8 +48,7 @@ class LabelVerdict(IntEnum):
     PLAUSIBLE = 2
 
 
-@dataclass(frozen=True, slots=True)
-class LabelAssessment:
+class LabelAssessment(NamedTuple):
     """A classifier's assessment of the labels of `n` items.
 
     Attributes:
@@ -77,31 +76,18 @@ class LabelAssessment:
     @classmethod
     def join(cls, parts: list[Self]) -> Self:
         """Concatenate the opinions on consecutive items."""
-        return cls(
-            np.concatenate([part.rank for part in parts]),
-            np.concatenate([part.doubt for part in parts]),
-            np.concatenate([part.confidence for part in parts]),
-        )
+        return cls(*(np.concatenate(columns) for columns in zip(*parts, strict=True)))
 
 
-@dataclass(frozen=True, slots=True)
 class LabelChecker:
     """A classifier of the reference, with its assessment of each `known` item when that item is left out."""
 
-    known: Rows
-    width: float
-    precision: Values
-    usual: LabelAssessment
-
-    @classmethod
-    def fit(cls, reference: Rows) -> Self:
+    def __init__(self, reference: Rows) -> None:
         """Fit on a reference with at least two classes."""
-        known = reference.take(_from_every_class(reference.labels, _MAX_KNOWN))
-        width = typical_distance(known.features)
-        precision = invert(_kernel(known.features, known.features, width) + _REFERENCE_NOISE * np.eye(len(known)))
-        one_hot = known.labels[:, None] == np.unique(known.labels)
-        scores = one_hot - _left_out_errors(precision, one_hot.astype(np.float64))
-        return cls(known, width, precision, LabelAssessment.of(scores, one_hot))
+        self.known = reference.take(_from_every_class(reference.labels, _MAX_KNOWN))
+        self.width = typical_distance(self.known.features)
+        self.precision, scores, one_hot = self._cross_validate(self.known)
+        self.usual = LabelAssessment.of(scores, one_hot)
 
     def consult(self, rows: Rows) -> tuple[LabelAssessment, LabelAssessment]:
         """Return two assessments: by the reference alone, and by the reference together with the other `rows`."""
@@ -154,12 +140,15 @@ class LabelChecker:
         """Return which labels (n,) a classifier of only the other `rows` predicts."""
         supported = []
         for part in _parts(rows):
-            one_hot = part.labels[:, None] == np.unique(part.labels)
-            kernel = _kernel(part.features, part.features, self.width)
-            precision = invert(kernel + _REFERENCE_NOISE * np.eye(len(part)))
-            scores = one_hot - _left_out_errors(precision, one_hot.astype(np.float64))
+            _, scores, one_hot = self._cross_validate(part)
             supported.append(scores[one_hot] == scores.max(axis=1))
         return np.concatenate(supported)
+
+    def _cross_validate(self, rows: Rows) -> tuple[Values, Values, Mask]:
+        """Fit on `rows`. Return the inverse covariance (n, n), and the leave-one-out scores and one-hot labels."""
+        one_hot = rows.labels[:, None] == np.unique(rows.labels)
+        precision = invert(_kernel(rows.features, rows.features, self.width) + _REFERENCE_NOISE * np.eye(len(rows)))
+        return precision, one_hot - _left_out_errors(precision, one_hot.astype(np.float64)), one_hot
 
     @property
     def _shortlist(self) -> int:

@@ -4,9 +4,6 @@ Anybody can make an item that is far from the reference, by inventing or spoilin
 contributors only.
 """
 
-from dataclasses import dataclass
-from typing import Self
-
 import numpy as np
 
 from hydra_validator.scoring.neighbors import nearest, squared_distances
@@ -15,7 +12,6 @@ from hydra_validator.scoring.rows import Features, Rows, Values
 _NEIGHBORS, _SAMPLE = 5, 256
 
 
-@dataclass(frozen=True, slots=True)
 class Need:
     """The gaps in a reference. An item's gap is its distance to the nearest reference items, relative to that to all.
 
@@ -25,17 +21,13 @@ class Need:
         scarcity: The need (classes,) for each class, from 0 if it has an equal share to 1/2 if it is absent.
     """
 
-    reference: Features
-    usual: Values
-    scarcity: Values
-
-    @classmethod
-    def fit(cls, reference: Rows, classes: int) -> Self:
+    def __init__(self, reference: Rows, classes: int) -> None:
         """Fit on a reference in random order."""
-        usual = np.sort(_gaps(reference.features, reference.features, leave_one_out=True))
+        self.reference = reference.features
+        self.usual = np.sort(_gaps(reference.features, reference.features, leave_one_out=True))
         counts = np.bincount(reference.labels, minlength=classes)
         missing = np.maximum(0, 1 - counts * classes / len(reference))
-        return cls(reference.features, usual, np.square(missing) / 2)
+        self.scarcity = np.square(missing) / 2
 
     def measure(self, rows: Rows) -> Values:
         """Return the need (n,) for each item, from 0 to 1."""

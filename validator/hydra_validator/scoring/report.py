@@ -72,15 +72,6 @@ class _Entry(ScoredSubmission, frozen=True, kw_only=True, forbid_unknown_fields=
     extra: Annotated[int, Meta(ge=0)]
     invitation: tuple[Account, Annotated[int, Meta(ge=1)]] | None
 
-    @property
-    def score(self) -> int:
-        return sum(self.buckets) + self.extra
-
-    @property
-    def claim(self) -> Claim:
-        place = InvitedPlace(*self.invitation) if self.invitation else None
-        return Claim(self.buckets, self.extra, self.unchecked, place)
-
 
 class _Leaf(Document, frozen=True, kw_only=True):
     account: Account
@@ -166,9 +157,12 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
         InvalidScoresError: The report is malformed, or something in it differs.
     """
     report = ScoringReport.read(document)
+    claims = []
     for entry in report.submissions:
         _check_entry(entry, len(report.reasons))
-    earned = divide(int(report.budget), int(report.price), [entry.claim for entry in report.submissions])
+        place = InvitedPlace(*entry.invitation) if entry.invitation else None
+        claims.append(Claim(entry.buckets, entry.extra, entry.unchecked, place))
+    earned = divide(int(report.budget), int(report.price), claims)
     for entry, (amount, unpaid) in zip(report.submissions, earned, strict=True):
         if entry.amount != amount:
             raise InvalidScoresError(f"submission {entry.id} is given {entry.amount} base units", expected=str(amount))
@@ -235,5 +229,5 @@ def _rewards(entries: Iterable[_Entry], appeal: Appeal | None) -> list[Reward]:
 
 def _reward(account: str, entries: Sequence[_Entry]) -> Reward:
     amount = sum(entry.amount for entry in entries)
-    evidence = merkle.root([dag.encode([e.id, e.items_root, e.matrix, e.score, str(e.amount)]) for e in entries])
-    return Reward(account, amount, evidence)
+    leaves = [dag.encode([e.id, e.items_root, e.matrix, sum(e.buckets) + e.extra, str(e.amount)]) for e in entries]
+    return Reward(account, amount, merkle.root(leaves))

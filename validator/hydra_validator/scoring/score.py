@@ -1,14 +1,12 @@
 """A campaign's score: every item's bucket and every rejected item's reason, as deterministic integers."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
@@ -23,13 +21,7 @@ from hydra_node.protocol.campaigns.unchecked_cases import UncheckedCases, is_ref
 from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.answers import AnsweredPrompts, Authorship
-from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import MALFORMED
-
-if TYPE_CHECKING:
-    from hydra_validator.scoring.feature_store import FeatureStore
-    from hydra_validator.scoring.scorer import Scorer
-    from hydra_validator.scoring.unread import UnreadScorer
 
 EMPTY = "empty"
 MAX_REFERENCE = 100_000
@@ -109,29 +101,19 @@ def score_campaign(
         reference: The sponsor's reference set.
         submissions: The revealed submissions, in the order of their commits on chain. Only one is held at a time.
         view: The scorer's view of the items.
-        **options: The keyword arguments of `fit_scorer`, of which `seed` is required.
+        **options: The keyword arguments of `CampaignScorer`, of which `seed` is required.
 
     Raises:
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
-    scorer = fit_scorer(reference, view, **options)
+    scorer = CampaignScorer(reference, view, **options)
     scores = tuple(map(scorer.add, submissions))
     has_items = any(not entry.fault for entry in scores)
     return CampaignScore(scores, scorer.tally.groups(reference) if has_items else ())
 
 
-def fit_scorer(
-    reference: Sequence[Item],
-    view: RowView,
-    *,
-    seed: int,
-    models: ScoringModels = NO_MODELS,
-    wants: Sequence[WantedGroup] = (),
-    languages: Sequence[str] = (),
-    prompts: Prompts | None = None,
-    cache: Path | None = None,
-) -> CampaignScorer:
-    """Learn from a campaign's reference, and return the scorer of its submissions.
+class CampaignScorer:
+    """Scores the submissions of a campaign one after another.
 
     Args:
         reference: The sponsor's reference set.
@@ -146,53 +128,72 @@ def fit_scorer(
     Raises:
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
-    # These take seconds to import, and a validator needs them only in its sandboxes.
-    from hydra_validator.scoring.encoders import fit_encoder
-    from hydra_validator.scoring.feature_store import FeatureStore
-    from hydra_validator.scoring.scorer import Scorer
-    from hydra_validator.scoring.unread import UnreadScorer
 
-    check_reference(reference, view, has_prompts=prompts is not None)
-    known = sorted_by_digest(view, reference)
-    authorship = Authorship.of(prompts)
-    store = FeatureStore(cache)
-    scorer: Scorer | UnreadScorer
-    if is_reference_too_small(view, known):
-        scorer = UnreadScorer.fit(view, authorship, known, store)
-    else:
-        encoder = fit_encoder(view, models, known, seed)
-        abstention = UncheckedCases.of(view, reference, languages)
-        scorer = Scorer.fit(reference, encoder, abstention, authorship, seed=seed, store=store)
-    return CampaignScorer(view, scorer, store, Tally(view, wants), AnsweredPrompts(prompts) if prompts else None)
+    def __init__(
+        self,
+        reference: Sequence[Item],
+        view: RowView,
+        *,
+        seed: int,
+        models: ScoringModels = NO_MODELS,
+        wants: Sequence[WantedGroup] = (),
+        languages: Sequence[str] = (),
+        prompts: Prompts | None = None,
+        cache: Path | None = None,
+    ) -> None:
+        # These take seconds to import, and a validator needs them only in its sandboxes.
+        from hydra_validator.scoring.encoders import fit_encoder
+        from hydra_validator.scoring.feature_store import FeatureStore
+        from hydra_validator.scoring.scorer import Scorer, UnreadScorer
 
-
-@dataclass(frozen=True, slots=True)
-class CampaignScorer:
-    """Scores one submission after another, and remembers a small part of each accepted item. See `fit_scorer`."""
-
-    view: RowView
-    items: Scorer | UnreadScorer
-    store: FeatureStore
-    tally: Tally
-    answered: AnsweredPrompts | None
+        check_reference(reference, view, has_prompts=prompts is not None)
+        known = sorted_by_digest(view, reference)
+        authorship = Authorship.of(prompts)
+        self.view = view
+        self.store = FeatureStore(cache)
+        self.tally = Tally(view, wants)
+        self.answered = AnsweredPrompts(prompts) if prompts else None
+        if is_reference_too_small(view, known):
+            self.items: Scorer | UnreadScorer = UnreadScorer(view, authorship, known, self.store)
+        else:
+            encoder = fit_encoder(view, models, known, seed)
+            exempt = UncheckedCases.of(view, reference, languages)
+            self.items = Scorer(reference, encoder, exempt, authorship, seed=seed, store=self.store)
 
     def add(self, entry: RevealedSubmission) -> SubmissionScore:
         """Score the next submission, and apply the sponsor's policy. The order matters: a copy belongs to the first."""
-        if entry.fault or not entry.items:
-            return _unscored(entry)
+        fault = entry.fault or ("" if entry.items else EMPTY)
+        score = SubmissionScore(entry.submission_id, entry.contributor, (), (), fault, standing=entry.standing)
+        if fault:
+            return score
         is_well_formed = np.array([self.view.is_well_formed(item) for item in entry.items])
         faults = ["" if each else MALFORMED for each in is_well_formed]
         if self.answered:
             faults = self.answered.find_faults(entry.contributor, entry.items, faults)
         if all(faults):
             zeros = (0,) * len(faults)
-            rejected = replace(_unscored(entry), buckets=zeros, reasons=tuple(faults), anomaly=zeros, fault="")
-            return self.tally.add(rejected, entry.items)
+            return self.tally.add(replace(score, buckets=zeros, reasons=tuple(faults), anomaly=zeros), entry.items)
 
         # What is encoded does not depend on earlier submissions, so the store has it whatever their order was.
         rows = self.store.rows(list(itertools.compress(entry.items, is_well_formed)), self.items.encode)
-        is_sound = np.array(faults) == ""
-        score = _score_submission(self.items, entry, faults, rows.take(is_sound[is_well_formed]))
+        reasons = np.array(faults, dtype=object)
+        sound = reasons == ""
+        rows = rows.take(sound[is_well_formed])
+        is_invited = entry.standing is not Standing.STRANGER
+        verdicts = self.items.score(list(itertools.compress(entry.items, sound)), rows, is_invited=is_invited)
+
+        # Put the verdicts back in the order of the submission.
+        buckets, anomaly = np.zeros((2, len(faults)), np.int64)
+        buckets[sound], reasons[sound], anomaly[sound] = verdicts.buckets, verdicts.reasons, verdicts.anomaly
+        score = replace(
+            score,
+            buckets=tuple(buckets.tolist()),
+            reasons=tuple(reasons),
+            anomaly=tuple(anomaly.tolist()),
+            novelty=tuple(verdicts.novelty.tolist()),
+            matrix=hashlib.sha256(rows.features.tobytes()).digest(),
+            unchecked=tuple(np.flatnonzero(sound)[verdicts.unchecked].tolist()),
+        )
         if self.answered:
             self.answered.add(entry.contributor, itertools.compress(entry.items, score.accepted))
             if entry.standing is Standing.STRANGER:  # it may have taken its answers from earlier submissions
@@ -214,37 +215,6 @@ def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool =
             expected=f"{least} to {MAX_REFERENCE}",
             remedy=remedy,
         )
-
-
-def _score_submission(
-    scorer: Scorer | UnreadScorer, entry: RevealedSubmission, faults: Sequence[str], rows: Rows
-) -> SubmissionScore:
-    """Score the items without `faults`, which `rows` encodes, and put their verdicts in the submission's order."""
-    reasons = np.array(faults, dtype=object)
-    buckets = np.zeros(len(faults), dtype=np.int64)
-    anomaly = np.zeros(len(faults), dtype=np.int64)
-    sound = reasons == ""
-    is_invited = entry.standing is not Standing.STRANGER
-    verdicts = scorer.score(list(itertools.compress(entry.items, sound)), rows, is_invited=is_invited)
-    buckets[sound], reasons[sound], anomaly[sound] = verdicts.buckets, verdicts.reasons, verdicts.anomaly
-    return SubmissionScore(
-        entry.submission_id,
-        entry.contributor,
-        tuple(buckets.tolist()),
-        tuple(reasons),
-        fault="",
-        anomaly=tuple(anomaly.tolist()),
-        novelty=tuple(verdicts.novelty.tolist()),
-        matrix=hashlib.sha256(rows.features.tobytes()).digest(),
-        standing=entry.standing,
-        unchecked=tuple(np.flatnonzero(sound)[verdicts.unchecked].tolist()),
-    )
-
-
-def _unscored(entry: RevealedSubmission) -> SubmissionScore:
-    return SubmissionScore(
-        entry.submission_id, entry.contributor, (), (), entry.fault or EMPTY, standing=entry.standing
-    )
 
 
 class Tally:

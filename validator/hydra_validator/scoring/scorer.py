@@ -6,9 +6,9 @@ class and the encoder its language, and an invited contributor is believed where
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,6 +17,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE, identify
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.unchecked_cases import OTHER_TRANSCRIPT, UncheckedCases, sorted_by_digest
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, TopicBoundary
 from hydra_validator.scoring.answers import Authorship
@@ -50,75 +51,53 @@ class ScoredItems(NamedTuple):
     novelty: Values
 
 
-@dataclass(frozen=True, slots=True)
 class Scorer:
     """Scores submissions in commit order, since a copy belongs to the first."""
 
-    view: RowView
-    encoder: Encoder
-    authorship: Authorship
-    seed: int
-    abstention: UncheckedCases
-    unreadable_languages: list[str]
-    sample: Rows
-    seen: set[bytes]
-    duplicates: DuplicateIndex
-    repeats: Repeats | None
-    detector: AnomalyDetector
-    topic: TopicBoundary | TableTopic
-    signals: list[tuple[str, Signal]]
-    labels: LabelChecker | None
-    label_range: LabelRange | None
-    need: Need
-
-    @classmethod
-    def fit(
-        cls,
+    def __init__(
+        self,
         whole_reference: Sequence[Item],
         encoder: Encoder,
-        abstention: UncheckedCases,
+        exempt: UncheckedCases,
         authorship: Authorship,
         *,
         seed: int,
         store: FeatureStore,
-    ) -> Self:
+    ) -> None:
         """Fit on a reference set, with its repeats. The `seed` is unknown to contributors."""
-        items = sorted_by_digest(encoder.view, whole_reference)
+        self.view = view = encoder.view
+        self.encoder = encoder
+        self.exempt = exempt
+        self.authorship = authorship
+        self.seed = seed
+        items = sorted_by_digest(view, whole_reference)
         reference = store.rows(items, encoder.encode)
-        topic: TopicBoundary | TableTopic
-        if isinstance(encoder, TableEncoder):
-            numbers = len(encoder.center)
-            topic = TableTopic.fit(reference.features[:, :numbers])
-        else:
-            numbers = reference.appearance.shape[1]
-            topic = TopicBoundary.fit(
-                reference, abstention.rare_classes, are_embeddings=encoder.models.encoder is not None
-            )
-        unreadable = encoder.models.unreadable(abstention.languages) if isinstance(encoder, TextEncoder) else []
-        classes = 1 + len(encoder.classes) if isinstance(encoder, SpeechEncoder) else encoder.view.classes
-        covered_classes = classes - len(abstention.rare_classes)
+        self.sample = self._in_context(reference.take(slice(_SAMPLE)), items[:_SAMPLE])
+
+        # New?
+        self.seen = set(map(view.content_digest, items))
+        numbers = len(encoder.center) if isinstance(encoder, TableEncoder) else reference.appearance.shape[1]
         if isinstance(encoder, SpeechEncoder):
-            duplicates = DuplicateIndex.of_recordings(reference, store)
+            self.duplicates = DuplicateIndex.of_recordings(reference, store)
         else:
-            duplicates = DuplicateIndex.fit(reference, numbers, store)
-        return cls(
-            view=encoder.view,
-            encoder=encoder,
-            authorship=authorship,
-            seed=seed,
-            abstention=abstention,
-            unreadable_languages=unreadable,
-            sample=_in_context(encoder, reference.take(slice(_SAMPLE)), items[:_SAMPLE], abstention),
-            seen=set(map(encoder.view.content_digest, items)),
-            duplicates=duplicates,
-            repeats=_fit_repeats(whole_reference, items, reference, encoder),
-            detector=AnomalyDetector.fit(reference.features, seed),
-            topic=topic,
-            signals=[] if authorship is Authorship.SPONSOR else _signals(encoder, unreadable),
-            labels=_fit_labels(encoder, reference) if covered_classes > 1 else None,
-            label_range=LabelRange.fit(encoder.view, items),
-            need=Need.fit(reference, classes),
-        )
+            self.duplicates = DuplicateIndex.fit(reference, numbers, store)
+        self.repeats = _fit_repeats(whole_reference, items, reference, encoder)
+
+        # Valid?
+        self.detector = AnomalyDetector(reference.features, seed)
+        if isinstance(encoder, TableEncoder):
+            self.topic: TopicBoundary | TableTopic = TableTopic(reference.features[:, :numbers])
+        else:
+            are_embeddings = encoder.models.encoder is not None
+            self.topic = TopicBoundary(reference, exempt.rare_classes, are_embeddings=are_embeddings)
+        self.unreadable = encoder.models.unreadable(exempt.languages) if isinstance(encoder, TextEncoder) else []
+        self.signals = [] if authorship is Authorship.SPONSOR else _signals(encoder, self.unreadable)
+        classes = 1 + len(encoder.classes) if isinstance(encoder, SpeechEncoder) else view.classes
+        self.labels = _fit_labels(encoder, reference) if classes - len(exempt.rare_classes) > 1 else None
+        self.label_range = LabelRange.fit(view, items)
+
+        # Needed?
+        self.need = Need(reference, classes)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Return the rows of well-formed items, for `score`."""
@@ -126,9 +105,9 @@ class Scorer:
 
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
         """Score the well-formed `items` of the next submission, given as `rows`. There must be at least one."""
-        rows = _in_context(self.encoder, rows, items, self.abstention)
-        foreign = np.isin(rows.language, self.abstention.languages[1:])
-        unreadable = np.isin(rows.language, self.unreadable_languages)
+        rows = self._in_context(rows, items)
+        foreign = np.isin(rows.language, self.exempt.languages[1:])
+        unreadable = np.isin(rows.language, self.unreadable)
         unchecked = rows.rare | foreign
         reasons = np.full(len(rows), "", dtype=object)
         anomaly = self.detector.score(rows.features)
@@ -181,9 +160,17 @@ class Scorer:
         need = self.need.measure(rows) if is_invited else np.zeros(len(rows))
         buckets = rule.buckets(need, novelty, verdict.retained)
         buckets[labels == LabelVerdict.IMPLAUSIBLE] = 1
-        unchecked |= np.array([self.abstention.has_unchecked_part(self.view, item) for item in items])
+        unchecked |= np.array([self.exempt.has_unchecked_part(self.view, item) for item in items])
         buckets = rule.share_with_repeats(np.where(is_new, buckets, 0), accepted & ~is_new)
         return ScoredItems(buckets, reasons, unchecked & accepted, anomaly, novelty)
+
+    def _in_context(self, rows: Rows, items: Sequence[Item]) -> Rows:
+        """Add what cannot be cached with a row, since it depends on the seed or on the rest of the submission."""
+        if isinstance(self.encoder, TextEncoder):
+            rows = self.encoder.add_fluency(rows, items)
+        if self.exempt.languages:
+            rows = replace(rows, language=identify([self.view.text(item) for item in items], self.exempt.languages))
+        return replace(rows, rare=np.isin(rows.labels, self.exempt.rare_classes))
 
     def _find_copies(self, items: Sequence[Item], rows: Rows, translatable: Mask) -> tuple[Mask, Mask, Values]:
         """Return which items (n,) are exact copies, which are copies of any kind, and their novelty."""
@@ -249,8 +236,68 @@ class Scorer:
         if self.view.modality == "audio":
             return np.zeros(len(rows), np.bool_)  # a few voices are no measure of all others
         # Neither a rare label nor an invitation excuses random letters, unless the reference consists of such codes.
-        is_gibberish = (rows.language == NO_LANGUAGE) & (NO_LANGUAGE not in self.abstention.languages)
+        is_gibberish = (rows.language == NO_LANGUAGE) & (NO_LANGUAGE not in self.exempt.languages)
         return np.asarray(is_gibberish | ~(rows.rare | unreadable | is_invited))
+
+
+class UnreadScorer:
+    """Takes the place of both the encoder and the `Scorer`.
+
+    Attributes:
+        seen: The digests of the contents of the reference and of the accepted items.
+        recordings: The same items, if contributors record them.
+    """
+
+    def __init__(self, view: RowView, authorship: Authorship, reference: Sequence[Item], store: FeatureStore) -> None:
+        """Remember a reference, which may be empty."""
+        self.view = view
+        self.authorship = authorship
+        self.seen = set(map(view.content_digest, reference))
+        self._speech = SpeechEncoder(view, ScoringModels(), ())
+        self.recordings: DuplicateIndex | None = None
+        if view.modality == "audio" and authorship is Authorship.CONTRIBUTOR:
+            self.recordings = DuplicateIndex.of_recordings(self._speech.encode(reference), store)
+
+    def encode(self, items: Sequence[Item]) -> Rows:
+        """Return rows without features, unless they are recordings."""
+        if self.recordings:
+            return self._speech.encode(items)
+        nothing = np.zeros((len(items), 0), np.int8)
+        return Rows.of(self.view.labels(items), nothing, nothing, [None] * len(items))
+
+    def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
+        """Score the well-formed `items` of the next submission."""
+        is_own_content = self.authorship is Authorship.CONTRIBUTOR  # otherwise, equal answers are no copies
+        contents = map(self.view.content_digest, items) if is_own_content else items
+        first_places: dict[bytes, int] = {}
+        for place, content in enumerate(contents):
+            if not (is_own_content and content in self.seen):
+                first_places.setdefault(content, place)
+        fresh = np.array(list(first_places.values()), np.int64)
+        reasons = np.full(len(rows), rule.EXACT_DUPLICATE, object)
+        reasons[fresh] = self._check_recordings(rows.take(fresh))
+        counts = Counter(reasons[fresh])
+        ruling = rule.judge_submission(counts, counts, is_invited=is_invited)
+        reasons[reasons == ""] = ruling.reason
+
+        accepted = reasons == ""
+        if is_own_content:
+            self.seen.update(content for content, place in first_places.items() if accepted[place])
+        if self.recordings:
+            self.recordings.add(rows.take(accepted))
+        novelty = accepted.astype(np.float64)
+        buckets = rule.buckets(np.zeros(len(rows)), novelty, ruling.retained)
+        anomaly = np.zeros(len(rows), np.int64)
+        return ScoredItems(buckets * accepted, reasons, accepted, anomaly, novelty)
+
+    def _check_recordings(self, rows: Rows) -> Reasons:
+        """Return why each item (n,) is rejected, or an empty string."""
+        reasons = np.full(len(rows), "", object)
+        if self.recordings and rows:
+            copies, _ = self.recordings.find(rows)
+            reasons[copies] = rule.NEAR_DUPLICATE
+            reasons[coherence.blank_clips(self.recordings.reference, rows)] = rule.INCOHERENT
+        return reasons
 
 
 def _fit_repeats(reference: Sequence[Item], items: Sequence[Item], rows: Rows, encoder: Encoder) -> Repeats | None:
@@ -266,20 +313,10 @@ def _fit_repeats(reference: Sequence[Item], items: Sequence[Item], rows: Rows, e
     return Repeats.fit([(key_of[view.content(item)], view.label(item)) for item in reference], match_chance)
 
 
-def _in_context(encoder: Encoder, rows: Rows, items: Sequence[Item], abstention: UncheckedCases) -> Rows:
-    """Add what cannot be cached with a row, since it depends on the seed or on the rest of the submission."""
-    if isinstance(encoder, TextEncoder):
-        rows = encoder.add_fluency(rows, items)
-    rows = replace(rows, rare=np.isin(rows.labels, abstention.rare_classes))
-    if not abstention.languages:
-        return rows
-    return replace(rows, language=identify([encoder.view.text(item) for item in items], abstention.languages))
-
-
 def _fit_labels(encoder: Encoder, reference: Rows) -> LabelChecker:
     if isinstance(encoder, SpeechEncoder):
-        return TranscriptChecker.fit(reference.take(reference.labels != OTHER_TRANSCRIPT))
-    return LabelChecker.fit(reference)
+        return TranscriptChecker(reference.take(reference.labels != OTHER_TRANSCRIPT))
+    return LabelChecker(reference)
 
 
 def _signals(encoder: Encoder, unreadable_languages: Sequence[str]) -> list[tuple[str, Signal]]:

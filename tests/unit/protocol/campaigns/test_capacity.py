@@ -9,7 +9,7 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.encoders import fit_encoder
-from hydra_validator.scoring.score import RevealedSubmission, fit_scorer
+from hydra_validator.scoring.score import CampaignScorer, RevealedSubmission
 from tests.support.chain.profiles import limits_of
 from tests.support.items import array_view, make_item, raw_item, text_view
 
@@ -31,7 +31,7 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     rows = np.random.default_rng(1).integers(256, size=(view.classes, 4), dtype="u1")
     reference = [make_item(view, row, label) for label, row in enumerate(rows)]
     seconds = []
-    scorer = fit_scorer(reference, view, seed=0)
+    scorer = CampaignScorer(reference, view, seed=0)
     for start in range(0, 48, 12):
         lot = [raw_item(view.content(item)[::-1], view.label(item)) for item in reference[start : start + 12]]
         started = time.thread_time()

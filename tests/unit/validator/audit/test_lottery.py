@@ -8,7 +8,7 @@ import pytest
 from hydra_node.chain.bindings.events import TrainerJoined
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
 from hydra_node.protocol.jobs.registration import JoinedTrainers
-from hydra_validator.audit.lottery import Lottery
+from hydra_validator.audit.seating import Lottery
 from tests.support.events import make_event
 
 

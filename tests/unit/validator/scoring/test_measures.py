@@ -35,7 +35,7 @@ def say(text: str, language: str):
 
 
 def load(folder, languages=()) -> ClipMeter:
-    return ClipMeter.load({name: path.read_bytes() for name, path in catalog.in_folder(folder).items()}, languages)
+    return ClipMeter({name: path.read_bytes() for name, path in catalog.in_folder(folder).items()}, languages)
 
 
 def overdriven(clip):
@@ -63,7 +63,7 @@ def noisy(clip):
 def test_faults_of_the_signal_need_no_model(change, fault):
     sentence = SENTENCES["sw"][0]
     clip = voices.on_a_phone(say(sentence, "sw"), np.random.default_rng(1))
-    measures = ClipMeter.load({}, ()).measure([change(clip)], [sentence])
+    measures = ClipMeter({}, ()).measure([change(clip)], [sentence])
     assert measures[0].fit is None
     assert assess_clips(measures, ["a"])[0].fault is fault
 
@@ -76,7 +76,7 @@ def check_odd_input(meter: ClipMeter) -> None:
 
 
 def test_odd_clips_and_sentences_are_measured():
-    check_odd_input(ClipMeter.load({}, ()))
+    check_odd_input(ClipMeter({}, ()))
 
 
 @pytest.mark.slow
@@ -92,7 +92,7 @@ def test_odd_clips_and_sentences_are_measured_with_a_model(tmp_path):
 def test_without_a_model_torch_is_not_imported():
     code = (
         "import sys, numpy; from hydra_validator.scoring.sound.measures import ClipMeter;"
-        "ClipMeter.load({}, ()).measure([numpy.ones(99, 'int16')], ['a']); sys.exit('torch' in sys.modules)"
+        "ClipMeter({}, ()).measure([numpy.ones(99, 'int16')], ['a']); sys.exit('torch' in sys.modules)"
     )
     subprocess.run([sys.executable, "-c", code], check=True)
 

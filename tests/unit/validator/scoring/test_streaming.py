@@ -14,7 +14,7 @@ from hydra_node.datasets.audio import SAMPLE_RATE, Clip
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_validator.scoring import alignment, feature_store, rule
-from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, fit_scorer, score_campaign
+from hydra_validator.scoring.score import CampaignScore, CampaignScorer, RevealedSubmission, score_campaign
 from hydra_validator.scoring.sound import fingerprints
 from tests.support.validator.digits_campaign import VIEW, cast
 from tests.support.validator.tiny_models import PHOTOS, random_items
@@ -74,7 +74,7 @@ def test_memory_hardly_grows_and_a_late_copy_of_the_first_clip_is_found(
 ) -> None:
     monkeypatch.setattr(feature_store, "_DETAILS_IN_MEMORY", 8)
     submissions = recordings(45)
-    scorer = fit_scorer((), voices.VIEW, seed=0, prompts=PROMPTS, cache=tmp_path / "features")
+    scorer = CampaignScorer((), voices.VIEW, seed=0, prompts=PROMPTS, cache=tmp_path / "features")
     assert all(all(scorer.add(next(submissions)).accepted) for _ in range(5))
     tracemalloc.start()
     assert all(all(scorer.add(each).accepted) for each in submissions)

@@ -13,8 +13,6 @@ from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
 
-__all__ = ["Encoder", "fit_encoder"]
-
 Encoder = ImageEncoder | SpeechEncoder | TableEncoder | TextEncoder
 
 
@@ -28,9 +26,9 @@ def fit_encoder(view: RowView, models: ScoringModels, reference: Sequence[Item],
         seed: Selects the part of long texts that the language model reads.
     """
     if view.modality == "audio":
-        return SpeechEncoder.fit(view, models, reference)
+        return SpeechEncoder(view, models, reference)
     if view.modality == "text":
-        return TextEncoder.fit(view, models, reference, seed)
+        return TextEncoder(view, models, reference, seed)
     if view.modality == "image":
-        return ImageEncoder.fit(view, models, reference)
-    return TableEncoder.fit(view, reference)
+        return ImageEncoder(view, models, reference)
+    return TableEncoder(view, reference)

@@ -1,8 +1,8 @@
 """Encoding of photos and of smaller arrays of pixels. Exposure is corrected first, so dim light costs nothing."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Self
+from dataclasses import replace
+from typing import Any
 
 import numpy as np
 from PIL import Image, ImageOps
@@ -16,21 +16,15 @@ from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cel
 _THUMBNAIL_SIDE = 12
 
 
-@dataclass(frozen=True, slots=True)
 class ImageEncoder:
     """Encodes the images of one campaign. Without a model, their pixels stand in for their meaning."""
 
-    view: RowView
-    models: ScoringModels
-    white: float
-
-    @classmethod
-    def fit(cls, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> Self:
+    def __init__(self, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> None:
         """Learn the level of white from the reference, since arrays do not say what their range is."""
-        if view.is_picture:
-            return cls(view, models, 255)
-        brightest = max(view.pixels(item).max() for item in reference)
-        return cls(view, models, float(brightest) or 1.0)
+        self.view = view
+        self.models = models
+        brightest = 255 if view.is_picture else max(view.pixels(item).max() for item in reference)
+        self.white = float(brightest) or 1.0
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""

@@ -1,8 +1,8 @@
 """Encoding of speech. Pauses at either end are cut and the volume is corrected first, so neither counts."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Self
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -29,7 +29,6 @@ _THUMBNAIL_SIZE = _THUMBNAIL_TIMES * _THUMBNAIL_BANDS // _BINS_PER_BAND
 _AT_ONCE = 64  # clips whose spectrograms are held
 
 
-@dataclass(frozen=True, slots=True)
 class SpeechEncoder:
     """Encodes the recordings of one campaign.
 
@@ -40,14 +39,11 @@ class SpeechEncoder:
         classes: The class of each transcript that can be checked.
     """
 
-    view: RowView
-    models: ScoringModels
-    classes: Mapping[str, int]
-
-    @classmethod
-    def fit(cls, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> Self:
+    def __init__(self, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> None:
         """Learn which transcripts recur in the reference."""
-        return cls(view, models, transcript_classes(view, reference) if models.encoder else {})
+        self.view = view
+        self.models = models
+        self.classes = transcript_classes(view, reference) if models.encoder else {}
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Reduce each recording to one row of the features by which validators compare recordings.

@@ -3,8 +3,7 @@
 import functools
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from typing import Self
+from dataclasses import replace
 
 import numpy as np
 from numpy.typing import NDArray
@@ -23,7 +22,6 @@ _SIGNATURE = 251
 _MAX_PAIRED = 32  # columns that are compared with each other
 
 
-@dataclass(frozen=True, slots=True)
 class TableEncoder:
     """Encodes the rows of one campaign.
 
@@ -36,19 +34,13 @@ class TableEncoder:
         categories: The most common names in each column of categories. All others share one further feature.
     """
 
-    view: RowView
-    center: Values
-    span: Values
-    categories: list[list[str]]
-
-    @classmethod
-    def fit(cls, view: RowView, reference: Sequence[Item]) -> Self:
+    def __init__(self, view: RowView, reference: Sequence[Item]) -> None:
         """Learn the scales and the categories from a reference set."""
+        self.view = view
         numbers, names = _cells(view, reference)
         scales = np.array([_scale(column[~np.isnan(column)].astype(np.float64)) for column in numbers.T])
-        center, span = scales.reshape(-1, 2).T
-        categories = [[name for name, _ in Counter(column).most_common(_MAX_CATEGORIES)] for column in names.T]
-        return cls(view, center, span, categories)
+        self.center, self.span = scales.reshape(-1, 2).T
+        self.categories = [[name for name, _ in Counter(column).most_common(_MAX_CATEGORIES)] for column in names.T]
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""

@@ -1,14 +1,12 @@
 """Encoding of texts and conversations. Capitals and punctuation are removed first, so they never affect a score."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import re
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Self
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -35,7 +33,6 @@ _RUN = 4  # of those letters, which stands for a word
 _HASHED_AT_ONCE = 16  # texts, since hashing takes many times their size in memory
 
 
-@dataclass(frozen=True, slots=True)
 class TextEncoder:
     """Encodes the texts of one campaign.
 
@@ -47,18 +44,13 @@ class TextEncoder:
         pairs: In how many of them one word follows another. It is the language model for languages that have no other.
     """
 
-    view: RowView
-    models: ScoringModels
-    seed: int
-    counted: frozenset[bytes]
-    pairs: Counter[tuple[str, str]]
-
-    @classmethod
-    def fit(cls, view: RowView, models: ScoringModels, reference: Sequence[Item], seed: int) -> Self:
+    def __init__(self, view: RowView, models: ScoringModels, reference: Sequence[Item], seed: int) -> None:
         """Count the pairs of words in a reference, which is in random order."""
-        counted = reference[:_COUNTED_TEXTS]
-        pairs = Counter(pair for each in counted for pair in _word_pairs(view, each))
-        return cls(view, models, seed, frozenset(map(view.content, counted)), pairs)
+        self.view = view
+        self.models = models
+        self.seed = seed
+        self.counted = frozenset(map(view.content, reference[:_COUNTED_TEXTS]))
+        self.pairs = Counter(pair for each in reference[:_COUNTED_TEXTS] for pair in _word_pairs(view, each))
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others, and of the seed."""
@@ -97,7 +89,7 @@ class TextEncoder:
         embed = model.embed if model else hash_characters
         return np.hstack([embed(texts) for texts in zip(*parts, strict=True)])
 
-    def _read(self, model: LanguageModel, texts: Sequence[str]) -> Values:
+    def _read(self, model: "LanguageModel", texts: Sequence[str]) -> Values:
         """Read some words of each text forward and backward.
 
         Returns:
@@ -111,7 +103,7 @@ class TextEncoder:
         unknown = [sum(len(tokens) > 1 for tokens in words) for words in windows]
         return np.array([gains, [len(words) for words in windows], unknown], np.float64).T
 
-    def _choose_words(self, model: LanguageModel, text: str) -> list[list[int]]:
+    def _choose_words(self, model: "LanguageModel", text: str) -> list[list[int]]:
         """Return the tokens of consecutive words. Numbers, links and handles say nothing about word order."""
         words = [word for word in text.split() if word.isalpha()]
         if 2 * len(words) < len(_LETTERS.findall(text)):

@@ -13,8 +13,7 @@ This module imports torch. Its results are advice, and are computed in ordinary 
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Self
+from typing import Any
 
 import numpy as np
 import safetensors.torch
@@ -41,7 +40,6 @@ _RIVAL_TOKENS = 4096
 _SPARE_TOKENS, _TOKENS_PER_SECOND = 32, 16
 
 
-@dataclass(frozen=True)
 class SentenceScorer:
     """Scores sentences against recordings with one Whisper model.
 
@@ -50,14 +48,7 @@ class SentenceScorer:
         rivals: The embeddings (`_RIVAL_TOKENS`, width) of the most frequent tokens.
     """
 
-    model: Any
-    tokenizer: tokenizers.Tokenizer
-    extractor: Any
-    prefix: list[int]
-    rivals: Tensor
-
-    @classmethod
-    def load(cls, files: Mapping[str, bytes], languages: Sequence[str]) -> Self:
+    def __init__(self, files: Mapping[str, bytes], languages: Sequence[str]) -> None:
         """Load a Whisper model that estimates whether a recording says its sentence.
 
         This turns off torch's oneDNN backend for the whole process. Its cached kernels for each length of clip would
@@ -77,18 +68,18 @@ class SentenceScorer:
             config = pretrained.parse_config(files["config.json"])
             tensors = safetensors.torch.load(files["model.safetensors"])
             size = sum(each.numel() for each in tensors.values())
-            model: Any = pretrained.build(transformers.WhisperModel, config, tensors, 2 * size)
-            tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
-        model.eval().requires_grad_(False)
+            self.model: Any = pretrained.build(transformers.WhisperModel, config, tensors, 2 * size)
+            self.tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
+        self.model.eval().requires_grad_(False)
         # The embeddings are half of the model, and Whisper was published with 16 bits, so this loses nothing.
-        embeddings = model.decoder.embed_tokens.half().weight
+        embeddings = self.model.decoder.embed_tokens.half().weight
+        self.rivals: Tensor = embeddings[:_RIVAL_TOKENS].float()
 
-        special = {token.content: number for number, token in tokenizer.get_added_tokens_decoder().items()}
+        special = {token.content: number for number, token in self.tokenizer.get_added_tokens_decoder().items()}
         language = next((code for code in languages if f"<|{code}|>" in special), _DEFAULT_LANGUAGE)
         names = [f"<|{name}|>" for name in (language, "transcribe", "notimestamps")]
-        prefix = [config.decoder_start_token_id, *(special[name] for name in names if name in special)]
-        extractor = transformers.WhisperFeatureExtractor(feature_size=config.num_mel_bins)
-        return cls(model, tokenizer, extractor, prefix, embeddings[:_RIVAL_TOKENS].float())
+        self.prefix = [config.decoder_start_token_id, *(special[name] for name in names if name in special)]
+        self.extractor: Any = transformers.WhisperFeatureExtractor(feature_size=config.num_mel_bins)
 
     @torch.inference_mode()
     def gains(self, clip: Clip, sentence: str) -> NDArray[np.float32]:

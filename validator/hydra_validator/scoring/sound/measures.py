@@ -4,11 +4,7 @@ The measures of a clip depend on nothing but the clip and its sentence. Levels a
 mains hum, so that they mean the same for every microphone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Self
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -17,9 +13,6 @@ from numpy.typing import ArrayLike, NDArray
 from hydra_node.datasets.audio import FULL_SCALE, SAMPLE_RATE, Clip
 from hydra_node.protocol.campaigns.clip_quality import MAX_DECIBELS, MAX_GAIN, ClipMeasures
 from hydra_validator.scoring.sound.spectrogram import HOP, WINDOW, power_spectrum
-
-if TYPE_CHECKING:
-    from hydra_validator.scoring.sound.likelihood import SentenceScorer
 
 _MAX_CHARACTERS = 2000  # more than anybody says in the longest clip
 _SPARE_LETTERS = 4  # people draw out the end of an utterance, however short the utterance is
@@ -33,14 +26,10 @@ _ABOVE_ROOM, _ALWAYS_SPEECH, _NEVER_SPEECH = 8, 6, 30  # decibels; the last two 
 _AMPLITUDE_EDGES = (0.4, 0.55, 0.7, 0.85, np.inf)  # as shares of the peak
 
 
-@dataclass(frozen=True)
 class ClipMeter:
     """Measures the recordings of one campaign. Without a `scorer`, it does not compare them with their sentences."""
 
-    scorer: SentenceScorer | None = None
-
-    @classmethod
-    def load(cls, whisper_files: Mapping[str, bytes], languages: Sequence[str]) -> Self:
+    def __init__(self, whisper_files: Mapping[str, bytes], languages: Sequence[str]) -> None:
         """Return a meter, given the files of the campaign's Whisper by name, if it has one, and its languages.
 
         Without files, or with a Whisper that lacks its tokenizer, this does not import torch.
@@ -48,11 +37,11 @@ class ClipMeter:
         Raises:
             UnsupportedModelError: The files are not those of a Whisper model.
         """
-        if "tokenizer.json" not in whisper_files:
-            return cls()
-        from hydra_validator.scoring.sound.likelihood import SentenceScorer
+        self.scorer = None
+        if "tokenizer.json" in whisper_files:
+            from hydra_validator.scoring.sound.likelihood import SentenceScorer
 
-        return cls(SentenceScorer.load(whisper_files, languages))
+            self.scorer = SentenceScorer(whisper_files, languages)
 
     def measure(self, clips: Sequence[NDArray[np.int16]], sentences: Sequence[str]) -> list[ClipMeasures]:
         """Measure the recordings of one submission, which are samples at 16 kHz, given the sentence of each.
