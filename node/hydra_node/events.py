@@ -126,7 +126,6 @@ class Topic(StrEnum):
     LEFT = auto()
     PASSED_OVER = auto()
     PAUSED = auto()
-    PREFETCHED = auto()
     RESULT_ADVERSE = auto()  # a result that slashes or underpays this trainer can be appealed; details: until_at
     RESUMED = auto()
     SETTLEMENT_UNAVAILABLE = auto()

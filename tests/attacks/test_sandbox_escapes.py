@@ -51,7 +51,6 @@ def test_the_sandbox_of_trainers_gateways_and_verifiers(job: RecordedJob, target
         require_opencl()
     batch = DATA.draw_first(job.job.spec, 4)
     with JobSandbox() as sandbox:
-        sandbox.warm_up(device)
         model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions(device=device, threads=2))
         assert model.gradient(batch).vector.tobytes() == job.model.gradient(batch).vector.tobytes()
         assert model.device == device

@@ -53,8 +53,7 @@ class Storage:
         """Delete content, and return the bytes freed. Blocks shared with other content stay."""
         root = Cid.parse(self._resolve(cid))
         # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
-        removable = ("model/", "base-model/")
-        models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith(removable) and target == root]
+        models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith("model/") and target == root]
         return self._store.discard(root, *models)
 
     def publish(self, cid: str) -> None:

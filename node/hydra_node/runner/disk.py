@@ -1,33 +1,24 @@
-"""Keep a node within its disk quota, which covers the block store and the trainer's files.
-
-A trainer keeps the frozen weights of its latest base models after their jobs. Blocks that are present are never
-fetched, so the next job on such a model needs nothing else to find them. They give way when a job needs their space.
-"""
+"""Keep a node within its disk quota, which covers the block store and the trainer's files."""
 
 import contextlib
 import re
 import shutil
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Self
 
 from hydra_node.chain.events.store import EventStore
-from hydra_node.compute.engine.manifest import FROZEN_PREFIX
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import NotPinnedError, StorageError
-from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.system import filesystem
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
-CACHED_MODELS = 2  # each has fitted this machine's memory, which bounds their size
-MIN_CACHED_BYTES = 10**7  # smaller ones arrive in seconds, and would displace those that do not
 _INPUT_TAG = re.compile("training/([0-9]+)/")
-_CACHE_TAG = re.compile("base-model/([0-9]+)")  # with the time of its last use
 
 
 class Inputs(NamedTuple):
@@ -73,12 +64,12 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
 
 def require_room(store: BlockStore, needed: int, inputs: Inputs | None = None) -> None:
-    """Make room for `needed` bytes on the disk and within the quota, by deleting garbage and cached models. Blocking.
+    """Make room for `needed` bytes on the disk and within the quota, by collecting garbage if necessary. Blocking.
 
     Args:
         store: The node's block store.
         needed: The bytes that the job needs, including all of its `inputs`.
-        inputs: The job's program and dataset. Blocks that are already stored need no further room, and are not evicted.
+        inputs: The job's program and dataset. Blocks that are already stored need no further room.
 
     Raises:
         HydraError: There is not enough room even so.
@@ -90,13 +81,7 @@ def require_room(store: BlockStore, needed: int, inputs: Inputs | None = None) -
 
     with contextlib.suppress(HydraError):
         return check()
-    wanted = _cid_of([*_frozen_files(store, inputs.program)]) if inputs else None
     store.gc(grace_seconds=GRACE_SECONDS)
-    for pin, model in reversed(_cached_models(store)):
-        with contextlib.suppress(HydraError):
-            return check()
-        if model != wanted:
-            store.discard(pin)
     return check()
 
 
@@ -119,14 +104,7 @@ def _check_room(store: BlockStore, needed: int) -> None:
 
 
 def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
-    """Delete all that a trainer keeps for a job, except its base model, which is cached.
-
-    Blocking, and safe to repeat after a crash.
-    """
-    for name, program in (tags.read(store, pin) for pin in store.pins()):
-        if name == f"training/{job_id}/program":
-            with contextlib.suppress(StorageError):  # the quota is used up, or another process was faster
-                _cache_model(store, program)
+    """Delete all that a trainer keeps for a job. Blocking, and safe to repeat after a crash."""
     folder = training / f"job-{job_id}"
     tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))
     for path in folder.glob("*"):
@@ -136,10 +114,11 @@ def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
 def discard_samples(store: BlockStore, dataset: Cid) -> None:
     """Delete the blocks of a dataset that no pin keeps, such as the samples that were fetched on demand. Blocking."""
     # To discard the dataset itself would remove its pin, if the node's owner has made one.
-    holder: dag.Node = [dataset]
+    holder = dag.encode([dataset])
+    cid = Cid.of(Multicodec.DAG_CBOR, holder)
     with contextlib.suppress(StorageError):  # the quota is used up; garbage collection then deletes the blocks
-        store.put(_cid_of(holder), dag.encode(holder))
-        store.discard(_cid_of(holder))
+        store.put(cid, holder)
+        store.discard(cid)
 
 
 def discard_restored_jobs(store: BlockStore, training: Path, history: EventStore) -> None:
@@ -156,37 +135,3 @@ def discard_restored_jobs(store: BlockStore, training: Path, history: EventStore
             discard_job(store, training, int(folder.name.removeprefix("job-")))
         filesystem.remove(filesystem.private_directory(training) / "dropped")
         done.touch()
-
-
-def _cache_model(store: BlockStore, program: Cid) -> None:
-    """Pin a program's frozen weights as the latest base model, and delete the models that this displaces."""
-    files = _frozen_files(store, program)
-    if sum(store.present_sizes(files)) < MIN_CACHED_BYTES:
-        return
-    earlier = _cached_models(store)
-    model = _cid_of([*files])
-    tag = tags.node(f"base-model/{time.time_ns()}", model)
-    store.put_all({model: dag.encode([*files]), _cid_of(tag): dag.encode(tag)})
-    store.pin(_cid_of(tag))
-    kept = [pin for pin, other in earlier if other != model][: CACHED_MODELS - 1]
-    store.discard(*(pin for pin, _ in earlier if pin not in kept))
-
-
-def _cached_models(store: BlockStore) -> list[tuple[Cid, Cid]]:
-    """Return the pin of each cached model and the CID of its list of files, from the latest to the oldest."""
-    found = []
-    for pin in store.pins():
-        name, model = tags.read(store, pin)
-        if match := _CACHE_TAG.fullmatch(name):
-            found.append((int(match[1]), pin, model))
-    found.sort(key=lambda each: each[0], reverse=True)
-    return [(pin, model) for _, pin, model in found]
-
-
-def _frozen_files(store: BlockStore, program: Cid) -> list[Cid]:
-    folder = unixfs.read_node(program, store.get(program))
-    return [link.cid for link in folder.links if link.name.startswith(FROZEN_PREFIX)]
-
-
-def _cid_of(node: dag.Node) -> Cid:
-    return Cid.of(Multicodec.DAG_CBOR, dag.encode(node))

@@ -11,7 +11,6 @@ Example:
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -95,13 +94,6 @@ class JobSandbox:
         self._allowance: Allowance | None = None  # set once the child has loaded the job
         self._turn = threading.RLock()
         self._starting = threading.Lock()
-
-    def warm_up(self, device: str) -> None:
-        """Start the child for a `device`, which takes a second, before the job is known. Closing merely ends this."""
-        with self._turn, contextlib.suppress(CancelledError):
-            if self._job is None:
-                self._confine_for(device)
-            self._check_machine()
 
     def open(self, ipfs: IpfsClient, spec: TrainingSpec, worker: WorkerOptions) -> tuple[Model, SampleSource]:
         """Load a job, unless it is loaded with the same options.
@@ -237,7 +229,8 @@ class JobSandbox:
 
     def _load(self, job: _Job) -> Allowance:
         worker = replace(job.worker, device=CPU, threads=1) if job.is_on_fallback else job.worker
-        self._confine_for(worker.device)
+        self._kill()  # a child from a failed attempt may be confined for another device
+        self._reach = Reach.of(worker.device)
         speed = self._check_machine()
         summary = self._ask(partial(sandboxed.open_job, job.spec), _limits(job))
 
@@ -253,11 +246,6 @@ class JobSandbox:
         spare_bytes = spare_memory(worker.threads, free_bytes)
         self._ask(partial(sandboxed.load_weights, worker.device, worker.threads, worker.cpu_limit, spare_bytes), limits)
         return allowance
-
-    def _confine_for(self, device: str) -> None:
-        if self._reach is not Reach.of(device):
-            self._kill()
-            self._reach = Reach.of(device)
 
     def _serve(self, query: bytes) -> bytes:
         assert self._job is not None, "a child asks for nothing before it opens the job"

@@ -20,7 +20,6 @@ from blake3 import blake3
 
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution, StepConstraints
-from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.sampler_state import InvalidPlanError, RetryRange, SamplerState, length
@@ -93,7 +92,6 @@ class LoopWorkload:
         self._senders = senders
         self._global_batch = model.job.global_batch
         self._planner = Planner(model.job.shares, self._global_batch)
-        self._low_share = LowShareMonitor(me)
         self._partial: tuple[int, torch.Tensor] | None = None  # the samples of an incomplete batch, and their sum
         self._requests: SimpleQueue[DeferredCall[Any] | LocalBatch | None] = SimpleQueue()
         self._ended = False
@@ -225,9 +223,6 @@ class LoopWorkload:
         before = self.sampler_state
         delivered = [peer for peer, samples in zip(record.contributors, record.samples, strict=True) if samples]
         self.sampler_state = before.after(record.ranges, delivered, self._global_batch)
-        notice = self._low_share.observe({peer: length(each) for peer, each in record.ranges.items()}, delivered)
-        if notice is not None:
-            log.warning("%s", notice)
         if self.sampler_state.skipped != before.skipped:
             log.warning("step %d lacks samples: twice, their gradient was late or not finite", self._model.steps)
 

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 from hydra_node.batching.arrays import FloatArray
 from hydra_node.batching.fairness import MAX_IDLE_STEPS
 from hydra_node.batching.learned import Action, Learned, Observation
-from hydra_node.batching.low_share import STEPS, LowShareMonitor, Reason, ShareShortfall
 from hydra_node.batching.planner import POLICIES, BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
@@ -84,25 +83,3 @@ def test_a_very_slow_worker_is_still_measured(policy: str) -> None:
 def test_equal_machines_earn_within_15_percent_in_95_percent_of_the_schedules() -> None:
     spreads = np.array([pay_spread(schedule, run(schedule)[0]) for schedule in map(random_schedule, range(200))])
     assert np.mean(spreads <= 0.15) >= 0.95
-
-
-def notices(monitor: LowShareMonitor, own: int, *, delivered: bool = True) -> list[ShareShortfall]:
-    """Return the notices of 30 steps in which the trainer is assigned `own` of 32 samples."""
-    contributors = ["other", "me"] if delivered else ["other"]
-    seen = (monitor.observe({"me": own, "other": 32 - own}, contributors) for _ in range(3 * STEPS))
-    return [notice for notice in seen if notice is not None]
-
-
-def test_a_trainer_is_told_once_that_it_gets_little_and_again_after_a_recovery() -> None:
-    monitor = LowShareMonitor("me")
-    [notice] = notices(monitor, 2)
-    assert notice == ShareShortfall(2.0, 16.0, Reason.SLOW)
-    assert "2.0 samples per step in the last 10 steps, where an equal share is 16.0" in str(notice)
-    assert notices(monitor, 9) == notices(monitor, 2) == notices(monitor, 16) == []
-    assert [notice.reason for notice in notices(monitor, 16, delivered=False)] == [Reason.LATE]
-
-
-def test_steps_before_a_trainer_joined_do_not_count() -> None:
-    monitor = LowShareMonitor("me")
-    assert not any(monitor.observe({"other": 32}, ["other"]) for _ in range(2 * STEPS))
-    assert notices(monitor, 16) == []

@@ -1,15 +1,13 @@
 """Choose a job, and check it before staking, so that nothing is locked for a job that this machine cannot run."""
 
 import asyncio
-import contextlib
-import logging
 import math
 import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import NamedTuple, NoReturn
+from typing import NamedTuple
 
 from rich.filesize import decimal
 
@@ -33,7 +31,7 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import certification_timing, registration
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
-from hydra_node.protocol.jobs.job_files import StoredJob, load_spec, pin_program
+from hydra_node.protocol.jobs.job_files import StoredJob, load_spec
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
@@ -49,10 +47,7 @@ from hydra_node.system.allocator import release_freed_memory
 MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
 MAX_UNATTENDED_DAYS = 14  # the longest that a job which a trainer chose by itself may hold its stake
-PREFETCH_BYTES = 10**9  # during one wait, since anybody can open jobs that nobody will accept
 _BEST_SPEED = 1e12  # in samples/s; a job that is not worthwhile at this speed is refused before the speed is known
-
-_log = logging.getLogger(__name__)
 
 
 class ChosenJob(NamedTuple):
@@ -90,17 +85,13 @@ class JobFinder:
     retry_at: dict[int, float] = field(default_factory=dict, init=False)
     _deferrals: Counter[int] = field(default_factory=Counter, init=False)
     _taken: set[int] = field(default_factory=set, init=False)
-    _spare: JobSandbox = field(default_factory=JobSandbox, init=False)  # which `_prefetch` starts in advance
 
     async def next_job(self) -> ChosenJob:
         """Wait for a suitable job. If the options name one, return that, or raise a HydraError that says why not."""
         if self.options.job_id is not None:
             await asyncio.to_thread(self.client.history.refresh)
             return await self._take(self.options.job_id)
-        try:
-            return await race(self._wait_for_job(), self._prefetch())
-        finally:
-            self._take_spare().close()
+        return await self._wait_for_job()
 
     async def until_seat_elsewhere(self, job: StoredJob) -> int:
         """Wait until it is time to give up on a seat in `job`, and return another job that has a free one.
@@ -195,8 +186,6 @@ class JobFinder:
                 chosen = None
             if chosen is not None:
                 return chosen
-            if reason or not set(_training_jobs(self.client, State.FORMING)):
-                self._take_spare().close()
             text = f"taking no job while {reason}" if reason else "waiting for a training job"
             if text != reported:
                 self.report(Notice(text, Topic.WAITING))
@@ -259,10 +248,10 @@ class JobFinder:
 
         fault = await asyncio.to_thread(dropped.reason, job_id)
         if not fault:
-            sandbox = self._take_spare()
+            sandbox = JobSandbox()
             try:
                 await self._admit(job, is_new=is_new)
-                if is_new and self._is_hosted:
+                if is_new and self.host.node.admission is not None:  # a hosted network
                     await self._require_worthwhile(job, _BEST_SPEED)
                     return ChosenJob(job, math.inf, sandbox, needs_seat=True)
                 return ChosenJob(job, await self.try_out(job, sandbox, is_new=is_new), sandbox)
@@ -276,16 +265,6 @@ class JobFinder:
             self.retry_at[job_id] = math.inf
             raise HydraError(fault, remedy=f"it is tried again only with --job {job_id}")
         return ChosenJob(job, math.inf, JobSandbox(), fault)
-
-    def _take_spare(self) -> JobSandbox:
-        """Return the sandbox that `_prefetch` may have started, and put a new one in its place."""
-        sandbox = self._spare
-        self._spare = JobSandbox()
-        return sandbox
-
-    @property
-    def _is_hosted(self) -> bool:
-        return self.host.node.admission is not None
 
     async def _admit(self, job: StoredJob, *, is_new: bool) -> None:
         """Check this machine's memory, stake and disk space for a job, which needs none of its samples."""
@@ -348,41 +327,6 @@ class JobFinder:
         model, samples = sandbox.open(self.host.ipfs, job.spec, worker)  # which runs the self-test of the device
         check_first_gradient(model, samples, job.spec.first_gradient)
         return profiler.measure(model, samples, worker.cpu_limit)
-
-    async def _prefetch(self) -> NoReturn:
-        """Start a sandbox and download jobs while their committees form, until canceled.
-
-        No job is loaded before validators have accepted it. The node's duties unpin a job that is never joined.
-        """
-        tried: set[int] = set()
-        allowance = PREFETCH_BYTES
-        updates = self.client.poller.subscribe()
-        while True:
-            with contextlib.suppress(HydraError):  # `_wait_for_job` reports it
-                await updates.next(Urgency.IDLE)
-            forming = set(_training_jobs(self.client, State.FORMING)) - tried
-            if not forming or self.options.pause_reason():
-                continue
-            job_id = max(forming)
-            tried.add(job_id)
-            tag = f"training/{job_id}"
-            try:
-                await asyncio.to_thread(self._spare.warm_up, self.options.worker.device)
-                spec, _ = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
-                if self.options.remote:
-                    self.options.remote.admit(spec)
-                size = await asyncio.to_thread(input_bytes, self.host.ipfs, spec)
-                inputs = disk.Inputs.of(spec, size)
-                if size > allowance:
-                    continue
-                allowance -= size
-                await asyncio.to_thread(disk.require_room, self.host.store, trainer_disk_bytes(spec, size), inputs)
-                # See `ChosenJob.needs_seat`.
-                await asyncio.to_thread(pin_program if self._is_hosted else pin_for_start, self.host.ipfs, spec, tag)
-                text = f"job {job_id}: downloaded; waiting for validators to accept it"
-                self.report(Notice(text, Topic.PREFETCHED, job=job_id))
-            except HydraError as error:  # if it persists, it is reported when the job has started
-                _log.info("job %d: not fetched in advance: %s", job_id, error)
 
 
 def _training_jobs(client: ChainClient, state: State) -> list[int]:

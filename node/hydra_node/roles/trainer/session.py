@@ -21,7 +21,6 @@ from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.errors import EjectedError
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
-from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.compute.data.sampler_state import Ranges
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
@@ -121,7 +120,6 @@ class TrainingSession:
         self._protocol = protocol_of(swarm_id(monitor.client, monitor.job_id, 0))
         self._sources = PeerJournals(host, self._protocol, self._spec)
         self._grace = grace_seconds(self._spec, chosen.samples_per_s)
-        self._low_share = LowShareMonitor(host.peer_id)
         self._sandbox = chosen.sandbox
         self._loaded: TrainingWorkload | None = None
         self._loaded_under = options.worker
@@ -445,9 +443,6 @@ class TrainingSession:
         self.credited = step.credited
         fields: dict[str, Any] = step_metrics(step) | {"launch": self._part.head.launch}
         report(Step("", **fields))
-        notice = self._low_share.observe(step.shares, step.contributors)
-        if notice is not None:
-            report(Notice(f"job {self._job.job_id}: {notice}"))
         if step.step + 1 == self._spec.steps:
             text = f"job {self._job.job_id}: trained {pluralize(self._spec.steps, 'step')}"
             report(Notice(text, Topic.TRAINED, details={"digest": step.digest.hex()}))

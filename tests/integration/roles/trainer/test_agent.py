@@ -113,18 +113,6 @@ async def test_unavailable_newer_job_is_skipped(tmp_path: Path) -> None:
         assert not has_joined(world.client(A), dead)
 
 
-async def test_a_job_is_fetched_while_its_committee_forms_and_holds_up_no_other(tmp_path: Path) -> None:
-    async with World.start(tmp_path) as world:
-        spec = await asyncio.to_thread(job_spec, world, 40)
-        job = await asyncio.to_thread(world.open_job, spec)
-        trainer = await world.train(A)
-        assert (await trainer.wait_for(is_("prefetched")))["job"] == job
-        assert world.client(A).stakes.stake_of(Role.TRAINER, wallet(A).address) == 0
-        await asyncio.to_thread(world.open_job, spec, NOWHERE)
-        await asyncio.to_thread(form_committee, world.client(VALIDATOR), job)
-        assert (await trainer.wait_for(is_("joined")))["job"] == job
-
-
 async def test_a_trainer_that_computes_another_first_gradient_declines_before_staking(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = (await asyncio.to_thread(job_spec, world, 40)).replace(first_gradient="ab" * 32)
