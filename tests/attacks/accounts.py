@@ -15,6 +15,7 @@ from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
 from hydra_node.runner import stretches, verification
+from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
 from tests.support.validator.audited_job import FEE, AuditedJob
 
@@ -88,15 +89,15 @@ async def close_accounts(job: AuditedJob, *attackers: str, is_cut_short: bool = 
 
 async def first_false_step(job: AuditedJob) -> tuple[verification.FalseCertifiedStep, TrainState] | None:
     """Replay the certified steps like `hydra-node job verify`. Return the first false one, and the state before it."""
-    progress = verification.VerifiedState(0, await asyncio.to_thread(TrainState.initial, job.job.program))
+    state = await asyncio.to_thread(TrainState.initial, job.job.program)
     with TemporaryDirectory() as folder, JobSandbox() as sandbox:
         certified = await asyncio.to_thread(
             verification.CertifiedJob.load, job.sponsor, job.host.ipfs, job.job.job_id, sandbox
         )
-        saved = verification.SavedProgress(Path(folder))
-        planned = stretches.plan(certified, progress, job.head.step, [])
-        progress, false = await stretches.StretchReplay(certified, planned, saved).run()
-    return None if false is None else (false, progress.state)
+        saved = KeptCheckpoints(Path(folder))
+        planned = stretches.plan(certified, state, job.head.step, saved)
+        state, false = await stretches.StretchReplay(certified, planned, saved).run()
+    return None if false is None else (false, state)
 
 
 def _certified_pay(job: AuditedJob, segments: int) -> Counter[str]:

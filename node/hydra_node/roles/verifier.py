@@ -28,7 +28,7 @@ from hydra_node.runner import accusations, stretches, verification
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.runner.stretches import StartWorker, StretchReplay
-from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, SavedProgress, StateFile, VerifiedState
+from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
@@ -96,7 +96,6 @@ class JobVerification:
 
     async def _verify(self, host: Host, sandbox: JobSandbox) -> bool:
         self.report(Busy("waiting for the job's model and data"))
-        checkpoints = [StateFile(step, step, self.kept.path(step)) for step in self.kept.steps() if step > 0]
         load = partial(CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, self.threads)
         certified = await asyncio.to_thread(load)
         result = await asyncio.to_thread(self._latest_result, host)
@@ -105,30 +104,29 @@ class JobVerification:
         # A faulty machine would find true steps false, and lose its bond.
         await asyncio.to_thread(check_first_gradient, certified.model, certified.samples, spec.first_gradient)
 
-        saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
-        files = [*checkpoints, *saved.files()]
-        start = await self._start(certified, files, stop)
-        planned = await asyncio.to_thread(stretches.plan, certified, start, stop, files)
+        saved = KeptCheckpoints(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
+        start = await self._start(certified, saved, stop)
+        planned = await asyncio.to_thread(stretches.plan, certified, start, stop, self.kept)
         with if_interrupted(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
         ):
             workers = await self._ray_workers(certified, sandbox, len(planned)) if self.cluster else []
-            lines = _ProgressLines(self.report, stop - stretches.steps_left(planned), stop)
+            lines = _ProgressLines(self.report, start.step, stop)
             replay = StretchReplay(certified, planned, saved, lines.add)
-            progress, false_step = await replay.run(workers)
+            state, false_step = await replay.run(workers)
         if self.cluster is not None:
             # Ray ends a process whose cluster has gone, and an accuser that stops serving its evidence loses the bond.
             await asyncio.to_thread(self.cluster.close)
 
         if false_step is not None:
             sandbox.close()  # an accusation may take hours
-            checkpoint = await asyncio.to_thread(last_true_checkpoint, certified, checkpoints, progress)
-            await self._handle_false_step(host, false_step, progress.state, checkpoint)
+            checkpoint = await asyncio.to_thread(certified.latest_state, self.kept, state.step)
+            await self._handle_false_step(host, false_step, state, checkpoint.step if checkpoint else None)
             return False
 
         if result.model:
-            await asyncio.to_thread(verification.check_model, certified, result.model, progress.state)
-        self._report_success(progress, result.model or None)
+            await asyncio.to_thread(verification.check_model, certified, result.model, state)
+        self._report_success(state, result.model or None)
         return True
 
     def _latest_result(self, host: Host) -> SettlementDocument:
@@ -146,16 +144,15 @@ class JobVerification:
             )
         return last
 
-    async def _start(self, certified: CertifiedJob, files: list[StateFile], stop: int) -> VerifiedState:
+    async def _start(self, certified: CertifiedJob, saved: KeptCheckpoints, stop: int) -> TrainState:
         """Return the latest state that an earlier run has reached from the initial weights, or else those weights."""
-        usable = [file for file in files if file.since == 0 and file.step <= stop]
-        progress = await asyncio.to_thread(certified.latest_state, usable)
+        state = await asyncio.to_thread(certified.latest_state, saved, stop)
         source, origin = "saved", "the state that an earlier run saved"
-        if progress is None:
-            progress = VerifiedState(0, await asyncio.to_thread(TrainState.initial, certified.model.program))
+        if state is None:
+            state = await asyncio.to_thread(TrainState.initial, certified.model.program)
             source, origin = "initial", "the initial weights"
-        self._tell(Topic.VERIFYING, f"starting at step {progress.state.step:,} from {origin}", source=source)
-        return progress
+        self._tell(Topic.VERIFYING, f"starting at step {state.step:,} from {origin}", source=source)
+        return state
 
     async def _ray_workers(self, certified: CertifiedJob, sandbox: JobSandbox, stretch_count: int) -> list[StartWorker]:
         """Send the job's inputs to the cluster, and return as many workers as it can run and the job can use."""
@@ -181,9 +178,9 @@ class JobVerification:
             )
         self._tell(Topic.REPLAY_PLANNED, text, stretches=stretch_count, workers=at_once)
 
-    def _report_success(self, progress: VerifiedState, model: str | None) -> None:
-        stop = progress.state.step
-        digest = progress.state.digest().hex()
+    def _report_success(self, state: TrainState, model: str | None) -> None:
+        stop = state.step
+        digest = state.digest().hex()
         text = f"steps 0 to {stop - 1:,} are true, and lead to the state {digest}"
         if model:
             text += f"\nthe published model {model} holds these parameters"
@@ -256,14 +253,6 @@ class JobVerification:
             accusations.accuse(self.client, self.number, Role.TRAINER, cid)
             history.refresh()
         return history.find(Accused, final=False, **own)[-1]
-
-
-def last_true_checkpoint(certified: CertifiedJob, checkpoints: list[StateFile], progress: VerifiedState) -> int | None:
-    """Return the step of the last intact checkpoint that a replay has proved true, if any. Blocking."""
-    latest = certified.latest_state([file for file in checkpoints if file.step <= progress.state.step])
-    if latest is None:
-        return None
-    return latest.state.step
 
 
 def verify_job(session: Session, number: int, *, accuse: bool, threads: int | None, ray: str) -> bool:

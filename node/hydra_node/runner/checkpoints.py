@@ -85,6 +85,13 @@ class KeptCheckpoints:
         with atomic_write(self.path(state.step)) as file:
             file.writelines(state.buffers())
 
+    def keep_only(self, state: TrainState) -> None:
+        """Save a state atomically, and then delete all earlier ones."""
+        self.add(state)
+        for step in self.steps():
+            if step < state.step:
+                self.delete(step)
+
     def delete(self, step: int) -> None:
         """Delete a state, if it exists."""
         filesystem.remove(self.path(step))

@@ -19,15 +19,9 @@ from pathlib import Path
 from hydra_node.compute.engine.state import TrainState, max_state_bytes
 from hydra_node.errors import HydraError
 from hydra_node.p2p.tasks import in_background
+from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.replay import sampler_after
-from hydra_node.runner.verification import (
-    CertifiedJob,
-    FalseCertifiedStep,
-    ReplayTask,
-    SavedProgress,
-    StateFile,
-    VerifiedState,
-)
+from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, ReplayTask
 
 TASK_SECONDS = 5.0
 STATE_BYTES_PER_SECOND = 5e6  # a task lasts longer if its state is large, because the state is copied for each task
@@ -47,7 +41,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(eq=False, slots=True)
 class Stretch:
-    """Consecutive steps, of which those from `since` to before `step` are replayed, and those before `stop` remain.
+    """Consecutive steps, of which those from `step` to before `stop` remain to be replayed.
 
     Attributes:
         file: Holds the state after `step` steps. None once it has been read.
@@ -55,10 +49,8 @@ class Stretch:
         is_taken: Whether it is being replayed.
         has_ended: Whether the replay has arrived at `stop`, or at a failure.
         failure: The false step or the error that the verifier's own sandbox found.
-        save_at: The monotonic time at which to save the state next, or 0 if it has not been saved.
     """
 
-    since: int
     step: int
     stop: int
     file: Path | None = None
@@ -66,7 +58,6 @@ class Stretch:
     is_taken: bool = False
     has_ended: bool = False
     failure: FalseCertifiedStep | HydraError | None = None
-    save_at: float = 0.0
 
     @property
     def is_ready(self) -> bool:
@@ -79,26 +70,15 @@ class _WorkerFailedError(HydraError):
     """A worker did not complete a task."""
 
 
-def plan(certified: CertifiedJob, start: VerifiedState, stop: int, files: Sequence[StateFile]) -> list[Stretch]:
-    """Divide the steps from `start` to before `stop` at those `files` that hold a certified state. Blocking."""
-    stretches = [Stretch(start.since, start.state.step, stop, state=start.state)]
-    for file in sorted(files, key=lambda file: (file.since, -file.step)):
-        last = stretches[-1]
-        is_of_use = last.step < file.step <= stop and file.since < stop
-        if not is_of_use or certified.read_state(file.path, file.step) is None:
-            continue
-        if file.since <= last.step:  # an earlier run has replayed the steps in between
-            last.step = file.step
-            last.file = file.path
-        else:
-            last.stop = file.since
-            stretches.append(Stretch(file.since, file.step, stop, file.path))
+def plan(certified: CertifiedJob, start: TrainState, stop: int, checkpoints: KeptCheckpoints) -> list[Stretch]:
+    """Divide the steps from `start` to before `stop` at those `checkpoints` that hold a certified state. Blocking."""
+    stretches = [Stretch(start.step, stop, state=start)]
+    for step in checkpoints.steps():
+        file = checkpoints.path(step)
+        if start.step < step < stop and certified.read_state(file, step) is not None:
+            stretches[-1].stop = step
+            stretches.append(Stretch(step, stop, file))
     return stretches
-
-
-def steps_left(stretches: Sequence[Stretch]) -> int:
-    """Return the number of steps that remain to be replayed."""
-    return sum(stretch.stop - stretch.step for stretch in stretches)
 
 
 @dataclass
@@ -108,18 +88,19 @@ class StretchReplay:
     Attributes:
         certified: The job, opened in the verifier's own sandbox.
         stretches: The result of `plan`. Stretches leave this list when they are joined, or follow a failure.
-        saved: Receives the progress of each stretch regularly, and at its end.
+        saved: Receives the latest state that is known to be true, from which an interrupted replay can resume.
         on_progress: Called with the number of steps that have just been replayed.
     """
 
     certified: CertifiedJob
     stretches: list[Stretch]
-    saved: SavedProgress
+    saved: KeptCheckpoints
     on_progress: Callable[[int], None] = lambda _: None
+    _save_at: float = 0.0  # the monotonic time at which to save next, or 0 before the first save
     _changed: asyncio.Condition = field(default_factory=asyncio.Condition)
     _own_sandbox: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def run(self, workers: Sequence[StartWorker] = ()) -> tuple[VerifiedState, FalseCertifiedStep | None]:
+    async def run(self, workers: Sequence[StartWorker] = ()) -> tuple[TrainState, FalseCertifiedStep | None]:
         """Replay until all steps are true, or the first false one is known.
 
         Args:
@@ -147,7 +128,7 @@ class StretchReplay:
             raise whole.failure
         assert whole.state is not None
         await self._save(whole, whole.state)
-        return VerifiedState(whole.since, whole.state), whole.failure
+        return whole.state, whole.failure
 
     async def _supervise(self, start_worker: StartWorker) -> None:
         """Keep one worker busy, and replace it if it fails. Returns on giving up."""
@@ -206,7 +187,7 @@ class StretchReplay:
     async def _run_task(self, stretch: Stretch, state: TrainState, worker: Advance | None) -> None:
         """Advance a stretch from its `state` for some seconds. Raises _WorkerFailedError only after doing so."""
         seconds = max(TASK_SECONDS, max_state_bytes(self.certified.spec) / STATE_BYTES_PER_SECOND)
-        if not stretch.save_at:  # save after one step, so that a full disk shows before hours are spent
+        if not self._save_at:  # save after one step, so that a full disk shows before hours are spent
             seconds = 0.0
         task = await asyncio.to_thread(self.certified.task, state.step, stretch.stop, seconds)
 
@@ -222,7 +203,7 @@ class StretchReplay:
                     return
                 stretch.failure = await asyncio.to_thread(task.run, self.certified.model, self.certified.samples, state)
 
-        if time.monotonic() >= stretch.save_at:
+        if time.monotonic() >= self._save_at:
             await self._save(stretch, state)
         self.on_progress(state.step - stretch.step)
         stretch.step = state.step
@@ -253,12 +234,14 @@ class StretchReplay:
             del self.stretches[index + 1 :]
         elif stretch is not self.stretches[-1]:
             following = self.stretches[index + 1]
-            following.since = stretch.since
             following.state = following.state or stretch.state  # in case its file is gone
             del self.stretches[index]
 
     async def _save(self, stretch: Stretch, state: TrainState) -> None:
+        # The state of a later stretch is not known to be true yet, so no replay may resume from it.
+        if stretch is not self.stretches[0]:
+            return
         started = time.monotonic()
-        await asyncio.to_thread(self.saved.save, VerifiedState(stretch.since, state))
+        await asyncio.to_thread(self.saved.keep_only, state)
         finished = time.monotonic()
-        stretch.save_at = finished + max(SAVE_SECONDS, SAVE_COST_RATIO * (finished - started))
+        self._save_at = finished + max(SAVE_SECONDS, SAVE_COST_RATIO * (finished - started))

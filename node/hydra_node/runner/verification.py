@@ -6,12 +6,11 @@ divides such a run into the tasks that are defined here.
 """
 
 import logging
-import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import Self
 
 import numpy as np
 
@@ -25,7 +24,6 @@ from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_s
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.job_files import checkpoint_limit, load_spec, pin_inputs, swarm_id
@@ -39,31 +37,11 @@ from hydra_node.protocol.jobs.segments import (
     read_evidence,
 )
 from hydra_node.runner.accusations import Charge
+from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.replay import Offense, replay, sampler_after
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.system import filesystem
 
-_SAVED_NAME = re.compile(r"steps-([0-9]{1,10})-([0-9]{1,10})")
 _log = logging.getLogger(__name__)
-
-
-class StateFile(NamedTuple):
-    """A file at `path` that should hold the state after `step` steps, which a replay from step `since` has reached.
-
-    For a kept checkpoint, `since` equals `step`: nothing that led to it has been replayed.
-    """
-
-    since: int
-    step: int
-    path: Path
-
-
-@dataclass(frozen=True, slots=True)
-class VerifiedState:
-    """A state, and the step `since` which this machine has replayed everything that led to it."""
-
-    since: int
-    state: TrainState
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,12 +169,12 @@ class CertifiedJob:
             return None
         return state
 
-    def latest_state(self, files: Sequence[StateFile]) -> VerifiedState | None:
-        """Return the latest certified state that one of the `files` holds. Blocking."""
-        for file in sorted(files, key=lambda file: (-file.step, file.since)):
-            state = self.read_state(file.path, file.step)
+    def latest_state(self, checkpoints: KeptCheckpoints, last_step: int) -> TrainState | None:
+        """Return the latest certified state among `checkpoints` that has at most `last_step` steps. Blocking."""
+        for step in reversed(checkpoints.steps()):
+            state = self.read_state(checkpoints.path(step), step) if 0 < step <= last_step else None
             if state is not None:
-                return VerifiedState(file.since, state)
+                return state
         return None
 
     def task(self, first: int, stop: int, seconds: float) -> ReplayTask:
@@ -205,30 +183,6 @@ class CertifiedJob:
         steps = [step for step in fetch_segment(self.ipfs, certification) if first <= step.record.step < stop]
         swarm = self.swarms[certification.launch]
         return ReplayTask(self.spec, steps, certification.certificate, swarm, dict(self.wallets), seconds)
-
-
-@dataclass(frozen=True, slots=True)
-class SavedProgress:
-    """The files from which a verification resumes. `steps-A-B` holds the state after a replay of A up to B."""
-
-    folder: Path
-
-    def files(self) -> list[StateFile]:
-        """List the saved states. Blocking."""
-        names = (_SAVED_NAME.fullmatch(path.name) for path in self.folder.glob("steps-*"))
-        return [StateFile(int(name[1]), int(name[2]), self.folder / name[0]) for name in names if name]
-
-    def save(self, progress: VerifiedState) -> None:
-        """Save progress atomically, and delete what it supersedes. Blocking."""
-        if progress.state.step == progress.since:
-            return
-        self.folder.mkdir(parents=True, exist_ok=True)
-        path = self.folder / f"steps-{progress.since}-{progress.state.step}"
-        with atomic_write(path) as file:
-            file.writelines(progress.state.buffers())
-        for other in self.files():
-            if other.path != path and progress.since <= other.since and other.step <= progress.state.step:
-                filesystem.discard(other.path)
 
 
 def _check(step: SignedStep, spec: TrainingSpec, swarm: bytes, wallets: Mapping[str, str]) -> None:

@@ -17,8 +17,9 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.runner import stretches, verification
+from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.verification import CertifiedJob, SavedProgress, VerifiedState
+from hydra_node.runner.verification import CertifiedJob
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -90,9 +91,9 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, sandbox: Job
     first, *later = certified.head.certifications
     forged = first._replace(certificate=replace(first.certificate, state=bytes(32)))
     lying = replace(certified, head=replace(certified.head, certifications=(forged, *later)))
-    progress, saved = VerifiedState(0, TrainState.initial(program)), SavedProgress(cluster.folder / "saved")
+    state, saved = TrainState.initial(program), KeptCheckpoints(cluster.folder / "saved")
     with pytest.raises(InvalidStepError, match="does not follow"):
-        await stretches.StretchReplay(lying, stretches.plan(lying, progress, STEPS, []), saved).run()
+        await stretches.StretchReplay(lying, stretches.plan(lying, state, STEPS, saved), saved).run()
 
 
 async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> None:

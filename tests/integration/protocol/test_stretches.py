@@ -17,8 +17,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.segments import InvalidStepError
-from hydra_node.roles.verifier import last_true_checkpoint
-from hydra_node.runner.stretches import Advance, StartWorker, StretchReplay, steps_left
+from hydra_node.runner.stretches import Advance, StartWorker, StretchReplay
 from hydra_node.runner.verification import ReplayTask
 from tests.support.ipfs.server import serving
 from tests.support.training.certified_job import STEPS, ScriptedJob, first_false_step, published_program
@@ -71,7 +70,7 @@ async def test_the_verdict_is_the_first_false_step(
     train: Train, false: tuple[int, ...], is_parallel: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     job = train(false)
-    for _ in range(2):  # the second run finds the progress of stretches that follow the false step
+    for _ in range(2):  # the second run resumes from the state that the first has saved
         replay = job.plan()
         workers = backward_workers(replay) if is_parallel else []
         assert await first_false_step(replay, workers) == min(false, default=None)
@@ -104,7 +103,7 @@ async def test_bad_checkpoints_cost_only_time(train: Train, false: tuple[int, ..
     for step in (20, 1000):
         job.kept.path(step).write_bytes(job.kept.path(STEPS).read_bytes())
     replay = job.plan()
-    assert [each.since for each in replay.stretches] == [0, 13, 19]
+    assert [each.step for each in replay.stretches] == [0, 13, 19]
     job.kept.path(13).unlink()
     assert await first_false_step(replay, backward_workers(replay)) == min(false, default=None)
 
@@ -137,9 +136,9 @@ async def test_the_verifier_finishes_when_no_worker_starts(train: Train, caplog:
     assert "out of memory" in caplog.text and "no worker is left" in caplog.text
 
 
-async def test_an_interrupted_replay_keeps_the_work_of_later_stretches(train: Train) -> None:
+async def test_an_interrupted_replay_resumes_from_its_last_true_state(train: Train) -> None:
     def interrupt_first_stretch(before: TrainState, reached: TrainState) -> TrainState:
-        if before.step == 0:
+        if before.step == 1:
             running.cancel()
         return reached
 
@@ -151,15 +150,14 @@ async def test_an_interrupted_replay_keeps_the_work_of_later_stretches(train: Tr
 
     replayed: list[int] = []
     resumed = replace(job.plan(), on_progress=replayed.append)
-    assert steps_left(resumed.stretches) == 5
-    assert await first_false_step(resumed) is None and sum(replayed) == 5
-    assert [file.path.name for file in job.saved.files()] == [f"steps-0-{STEPS}"]
+    assert await first_false_step(resumed) is None and sum(replayed) == STEPS - 1
+    assert job.saved.steps() == [STEPS]
 
 
 async def test_a_replay_leads_to_the_last_true_checkpoint(train: Train, caplog: pytest.LogCaptureFixture) -> None:
     job = train([13])
-    progress, _ = await job.plan().run()
+    state, _ = await job.plan().run()
     assert not caplog.messages
-    assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 13
+    assert job.certified.latest_state(job.kept, state.step).step == 13
     job.kept.path(13).write_bytes(b"damaged")
-    assert last_true_checkpoint(job.certified, job.checkpoints(), progress) == 8
+    assert job.certified.latest_state(job.kept, state.step).step == 8

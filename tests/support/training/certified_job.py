@@ -20,7 +20,7 @@ from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.runner import stretches
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.stretches import StartWorker
-from hydra_node.runner.verification import CertifiedJob, SavedProgress, StateFile, VerifiedState
+from hydra_node.runner.verification import CertifiedJob
 from tests.support.training.programs import mlp_program, publish
 from tests.support.validator.scripted_swarm import SWARM, Swarm, identities, negated, wallet_of
 
@@ -40,7 +40,7 @@ def published_program(ipfs: IpfsClient, **fields: Any) -> Program:
 class ScriptedJob:
     certified: CertifiedJob
     kept: KeptCheckpoints
-    saved: SavedProgress
+    saved: KeptCheckpoints
 
     @classmethod
     def train(
@@ -65,21 +65,18 @@ class ScriptedJob:
         head = CertifiedHead(certifications=tuple(certifications))
         wallets = {peer: wallet_of(peer) for peer in swarm.peers}
         certified = CertifiedJob(1, program.spec, swarm.model, samples, head, wallets, {1: SWARM}, ipfs)
-        return cls(certified, kept, SavedProgress(folder / "saved"))
-
-    def checkpoints(self) -> list[StateFile]:
-        return [StateFile(step, step, self.kept.path(step)) for step in self.kept.steps()]
+        return cls(certified, kept, KeptCheckpoints(folder / "saved"))
 
     def plan(self) -> stretches.StretchReplay:
-        start = VerifiedState(0, TrainState.initial(self.certified.model.program))
-        planned = stretches.plan(self.certified, start, STEPS, [*self.checkpoints(), *self.saved.files()])
+        start = self.certified.latest_state(self.saved, STEPS) or TrainState.initial(self.certified.model.program)
+        planned = stretches.plan(self.certified, start, STEPS, self.kept)
         return stretches.StretchReplay(self.certified, planned, self.saved)
 
 
 async def first_false_step(replay: stretches.StretchReplay, workers: Sequence[StartWorker] = ()) -> int | None:
     """Run a replay on workers, check the state that it returns, and return the number of the false step, if any."""
-    progress, false_step = await replay.run(workers)
+    state, false_step = await replay.run(workers)
     number = None if false_step is None else false_step.charge.step.record.step
-    assert (progress.since, progress.state.step) == (0, STEPS if number is None else number)
-    assert replay.certified.is_certified(progress.state)
+    assert state.step == (STEPS if number is None else number)
+    assert replay.certified.is_certified(state)
     return number
