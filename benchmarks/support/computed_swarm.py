@@ -19,7 +19,7 @@ import numpy as np
 from harness.devices import Device
 from harness.virtual_swarm import INCARNATION, OVERHEAD, SIZE, SWARM, Job, name_of
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.record import MembershipView, Ranges, StepRecord
+from hydra_node.allreduce.core.record import Ranges, StepRecord
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.replication.heartbeats import MAX_MESH
 from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, LinkSpeeds
@@ -38,8 +38,7 @@ def names(count: int) -> tuple[str, ...]:
 def plan(members: int) -> msg.Plan:
     everyone = names(members)
     owners, ranges = everyone[:MAX_OWNERS], dict.fromkeys(everyone, RANGES)
-    made = msg.Plan(**FENCE, step=STEP, participants=everyone, owners=owners, ranges=ranges)
-    return msg.shorten_ids(made, MembershipView(1, everyone, ()))
+    return msg.Plan(**FENCE, step=STEP, participants=everyone, owners=owners, ranges=ranges)
 
 
 def decision(members: int) -> msg.Accept:
@@ -64,7 +63,7 @@ def decision(members: int) -> msg.Accept:
         state_digest=DIGEST,
         previous_digest=DIGEST,
     )
-    return msg.shorten_ids(msg.Accept(**FENCE, record=record), MembershipView(1, everyone, ()))
+    return msg.Accept(**FENCE, record=record)
 
 
 VOTE = msg.Vote(**FENCE, digest=DIGEST, signature=SIGNATURE)

@@ -37,7 +37,6 @@ from hydra_node.allreduce.core.messages import (
     Shard,
     ShardReceipt,
     Status,
-    shorten_ids,
 )
 from hydra_node.allreduce.core.record import MembershipView, Ranges, Record, StepRecord, ViewRecord, count_samples
 from hydra_node.allreduce.core.stopwatch import Stopwatch
@@ -224,9 +223,9 @@ class Proposer:
             return
         self._answered.add(peer)
         if request.plan and proposal.plan is not None:
-            self._send((peer,), proposal.plan)
+            self.context.send((peer,), proposal.plan)
         if proposal.record is not None:
-            self._send((peer,), Accept(**self.slot.fence(proposal.attempt), record=proposal.record))
+            self.context.send((peer,), Accept(**self.slot.fence(proposal.attempt), record=proposal.record))
 
     def on_status(self, peer: str, status: Status) -> None:
         """Have an owner repeat a lost report, and outbid a member's promised attempt if it is higher.
@@ -472,7 +471,7 @@ class Proposer:
             gather_seconds=min(MAX_SECONDS, shards.seconds),
             ranges=dict(ranges),
         )
-        self._send(self.view.members, proposal.plan)
+        self.context.send(self.view.members, proposal.plan)
 
     def _timed_reports(self) -> dict[str, Telemetry]:
         """Return the members' own reports, with the times that this leader observed in the last step."""
@@ -489,10 +488,7 @@ class Proposer:
         # Owners come first, since they may have to sum their shards again.
         owners = proposal.plan.owners if proposal.plan is not None else ()
         members = sorted(self.view.members, key=lambda peer: peer not in owners)
-        self._send(members, Accept(**self.slot.fence(proposal.attempt), record=record))
-
-    def _send(self, to: Iterable[str], message: Plan | Accept) -> None:
-        self.context.send(to, shorten_ids(message, self.view))
+        self.context.send(members, Accept(**self.slot.fence(proposal.attempt), record=record))
 
     # timeouts and retries
 

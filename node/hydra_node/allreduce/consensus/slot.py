@@ -130,9 +130,9 @@ class Slot:
             case _ if self._is_stale(message.attempt) or sender in self.faulty_proposers:
                 self._on_stale(sender, message)
             case msg.Plan():
-                self._on_plan(sender, msg.expand_ids(message, self.view), now)
+                self._on_plan(sender, message, now)
             case msg.Accept():
-                self._on_accept(sender, msg.expand_ids(message, self.view), now)
+                self._on_accept(sender, message, now)
             case msg.Prepare():
                 self._on_prepare(sender, message)
             case msg.Part():
@@ -160,9 +160,8 @@ class Slot:
         is_from_trusted_leader = sender == self.view.leader and sender not in self.faulty_proposers
         if not isinstance(message, msg.Plan) or not is_from_trusted_leader or message.step != self.log.step:
             return
-        ranges = msg.expand_ids(message, self.view).ranges
-        if self.context.ranges_of(message.step) is None and self.context.can_apply(self.log, ranges):
-            self.context.assignment = (message.step, ranges)
+        if self.context.ranges_of(message.step) is None and self.context.can_apply(self.log, message.ranges):
+            self.context.assignment = (message.step, message.ranges)
 
     def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
         is_from_leader = sender == self.view.leader == self.view.proposer(plan.attempt)
@@ -235,8 +234,8 @@ class Slot:
             return  # or any member could depose the leader by skipping `Prepare`
         awaits_result = isinstance(record, StepRecord) and not record.result_digest
         if awaits_result and self._lacks_plan(message.attempt):
-            # It has overtaken its plan, and will pass through `receive` again, which expects short IDs.
-            self._early.add(sender, msg.shorten_ids(message, self.view), self.view.members)
+            # It has overtaken its plan, and will pass through `receive` again when that arrives.
+            self._early.add(sender, message, self.view.members)
             return
         if not self._admit_or_distrust(sender, record, message.attempt):
             return

@@ -9,7 +9,7 @@ import itertools
 import math
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import Annotated, Self, TypeVar
+from typing import Annotated, Self
 
 import msgspec
 import numpy as np
@@ -19,12 +19,10 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import (
     Commitment,
     Count,
-    MembershipView,
     Ranges,
     Record,
     ShortBytes,
     StepRecord,
-    ViewRecord,
 )
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
@@ -492,41 +490,3 @@ def read_entries(payload: Buffers, max_head_bytes: float = math.inf) -> Iterator
 
 def _joined(payload: Buffers) -> memoryview:
     return payload[0] if len(payload) == 1 else memoryview(b"".join(payload))
-
-
-# short names for peers
-
-Broadcast = TypeVar("Broadcast", bound=Plan | Accept)
-
-_LITERAL = "="
-"""Prefix of a peer ID that is not in the view."""
-
-
-def shorten_ids(message: Broadcast, view: MembershipView) -> Broadcast:
-    """Replace the peer IDs in a proposer's broadcast, of which they would be more than half, with aliases.
-
-    A member's alias is its index in the view, which sender and receiver share because these messages are fenced.
-    """
-    aliases = {peer: str(index) for index, peer in enumerate(view.members)}
-    return _rename(message, lambda peer: aliases.get(peer, _LITERAL + peer))
-
-
-def expand_ids(message: Broadcast, view: MembershipView) -> Broadcast:
-    """Invert `shorten_ids`. The result is as untrusted as the message."""
-    peers = {str(index): peer for index, peer in enumerate(view.members)}
-    return _rename(message, lambda alias: peers.get(alias, alias.removeprefix(_LITERAL)))
-
-
-def _rename(message: Broadcast, name: Callable[[str], str]) -> Broadcast:
-    def each(peers: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple(map(name, peers))
-
-    if isinstance(message, Plan):
-        ranges = {name(peer): assigned for peer, assigned in message.ranges.items()}
-        return replace(message, participants=each(message.participants), owners=each(message.owners), ranges=ranges)
-    record = message.record
-    if isinstance(record, ViewRecord):
-        return replace(message, record=replace(record, next=replace(record.next, members=each(record.next.members))))
-    ranges = {name(peer): assigned for peer, assigned in record.ranges.items()}
-    lists = {field: each(getattr(record, field)) for field in ("members", "contributors", "owners")}
-    return replace(message, record=replace(record, ranges=ranges, **lists))

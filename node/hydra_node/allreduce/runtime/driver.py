@@ -2,16 +2,12 @@
 
 collective = Collective(node, identity, swarm_id, workload, Options(min_members=3), policy=TRUSTED_PEERS)
 await collective.run(until_step=1000, eject=is_banned)
-
-Vectors come from a `BufferPool` and are reused across steps, since faulting in fresh pages costs more than filling
-them.
 """
 
 import asyncio
 import contextlib
 import io
 import logging
-import sys
 import threading
 import time
 import weakref
@@ -64,38 +60,6 @@ MAX_ATTEMPTS = 2
 """Number of attempts whose buffers are tracked; older buffers live on while referenced."""
 
 
-def _idle_refcount() -> int:
-    """Return the reference count of a buffer held only by a list, which varies between Python versions."""
-    holder = [np.empty(0, DTYPE)]
-    return sys.getrefcount(holder[0])
-
-
-_IDLE_REFCOUNT = _idle_refcount()
-
-
-class BufferPool:
-    """Thread-safe pool of vectors. A buffer is free once no view references it.
-
-    The pool keeps only lengths that are in use, and no more buffers of each than were in use at once.
-    """
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._buffers: list[Vector] = []
-
-    def take(self, length: int) -> Vector:
-        """Return an uninitialized vector of `length` elements."""
-        with self._lock:
-            idle = [sys.getrefcount(self._buffers[index]) == _IDLE_REFCOUNT for index in range(len(self._buffers))]
-            for index, free in enumerate(idle):
-                if free and len(self._buffers[index]) == length:
-                    return self._buffers[index][:]
-            # Pool miss: release idle buffers of other lengths.
-            self._buffers = [buffer for buffer, free in zip(self._buffers, idle, strict=True) if not free]
-            self._buffers.append(np.empty(length, DTYPE))
-            return self._buffers[-1][:]
-
-
 class ResultBuffer:
     """Thread-safe allocator of one `size`-element buffer per attempt, so that the parts need no concatenation.
 
@@ -105,7 +69,6 @@ class ResultBuffer:
 
     def __init__(self) -> None:
         self.size = 0
-        self.buffers = BufferPool()
         self._lock = threading.Lock()
         self._buffers: dict[tuple[int, int, int], tuple[Vector, list[tuple[int, int]]]] = {}
 
@@ -113,17 +76,17 @@ class ResultBuffer:
         """Return memory for `length` elements at `position`."""
         stop = position.start + length
         if position.size != self.size or stop > self.size:
-            return self.buffers.take(length)
+            return np.empty(length, DTYPE)
         key = (position.height, position.view, position.attempt)
         with self._lock:
             if not self._buffers or key > max(self._buffers):
-                # Evict first, so that the pool can reuse the memory.
+                # Evict first, so that the allocator can reuse the memory.
                 for old in sorted(self._buffers)[: 1 - MAX_ATTEMPTS]:
                     del self._buffers[old]
-                self._buffers[key] = (self.buffers.take(self.size), [])
+                self._buffers[key] = (np.empty(self.size, DTYPE), [])
             buffer, taken = self._buffers.get(key, (None, []))
             if buffer is None or any(position.start < end and begin < stop for begin, end in taken):
-                return self.buffers.take(length)
+                return np.empty(length, DTYPE)
             taken.append((position.start, stop))
             region: Vector = buffer[position.start : stop]
             return region
@@ -440,7 +403,7 @@ class Collective:
                 position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
                 values = self._results.take(position, length)
             else:
-                values = self._results.buffers.take(length)
+                values = np.empty(length, DTYPE)
             measured = measure(values, message.size, make_unpacker(payload.read_into, self._codec))
             message = msgspec.structs.replace(message, payload=measured)
         elif isinstance(message, msg.BytesMessage):

@@ -1,10 +1,9 @@
 """Every message fits in a frame, even with the maximum swarm size and a large model."""
 
-import msgspec
 import pytest
 
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.record import Commitment, MembershipView, StepRecord
+from hydra_node.allreduce.core.record import Commitment, StepRecord
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.allreduce.tensor.vectors import MAX_CHUNKS
@@ -67,11 +66,3 @@ def test_the_largest_message_fits(message: msg.Message) -> None:
     body, payload = msg.encode(message, CODECS["fp32"])
     assert len(body) <= MAX_HEADER
     assert msg.encode(msg.decode(body, b"".join(payload), CODECS["fp32"]), CODECS["fp32"]) == (body, payload)
-
-
-@pytest.mark.parametrize("message", [LARGEST[0], LARGEST[3]], ids=["Plan", "Accept"])
-def test_aliases_halve_a_broadcast_and_lose_nothing(message: msg.Plan | msg.Accept) -> None:
-    view = MembershipView(1, ("7", *MEMBERS[1:]), ())
-    short = msg.shorten_ids(message, view)
-    assert msg.expand_ids(short, view) == message
-    assert len(msgspec.msgpack.encode(short)) < len(msgspec.msgpack.encode(message)) / 2

@@ -1,34 +1,10 @@
-"""Buffers are reused if and only if they are no longer referenced."""
+"""The parts of a result share one buffer, in which nothing is overwritten."""
 
 import numpy as np
 
 from hydra_node.allreduce.core.events import ResultPosition
-from hydra_node.allreduce.runtime.driver import BufferPool, ResultBuffer
+from hydra_node.allreduce.runtime.driver import ResultBuffer
 from hydra_node.allreduce.tensor.codec import join, measure
-from hydra_node.allreduce.tensor.vectors import raw
-
-
-def address(vector: np.ndarray) -> int:
-    return vector.__array_interface__["data"][0]
-
-
-def test_buffer_is_reused_after_its_last_view_is_released() -> None:
-    buffers = BufferPool()
-    vector = buffers.take(1000)
-    where = address(vector)
-    view = raw(vector[10:20])
-    del vector
-    other = buffers.take(1000)
-    assert address(other) != where
-    del view
-    assert address(buffers.take(1000)) == where
-
-
-def test_unused_lengths_are_evicted() -> None:
-    buffers = BufferPool()
-    for length in range(1000, 1100):
-        buffers.take(length)
-    assert len(buffers._buffers) == 1
 
 
 def test_result_parts_are_contiguous_and_never_overwritten() -> None:
