@@ -329,7 +329,7 @@ class Swarm:
             if isinstance(action, ev.Send):
                 self._transmit(machine, action)
             elif isinstance(action, ev.Sum):
-                total: Piece = reduce_shard(action, np.empty(action.length, DTYPE), FP32)
+                total: Piece = reduce_shard(action, FP32)
                 self.at(0.0, partial(self._feed, machine, ev.Summed(action, total)))
             else:
                 self._work(machine, action)

@@ -14,7 +14,7 @@ from hydra_node.protocol.jobs import certification_timing
 from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
-from hydra_node.runner import stretches, verification
+from hydra_node.runner import verification
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
 from tests.support.validator.audited_job import FEE, AuditedJob
@@ -95,8 +95,8 @@ async def first_false_step(job: AuditedJob) -> tuple[verification.FalseCertified
             verification.CertifiedJob.load, job.sponsor, job.host.ipfs, job.job.job_id, sandbox
         )
         saved = KeptCheckpoints(Path(folder))
-        planned = stretches.plan(certified, state, job.head.step, saved)
-        state, false = await stretches.StretchReplay(certified, planned, saved).run()
+        planned = verification.plan_stretches(certified, state, job.head.step, saved)
+        state, false = await verification.StretchReplay(certified, planned, saved).run()
     return None if false is None else (false, state)
 
 

@@ -67,7 +67,7 @@ class Member:
         """Members of the view that are down. Only they can restore its quorum, using their original keys."""
         if self.log is None:
             return ()
-        if self.slot is None and self.context.policy.allows_takeover():
+        if self.slot is None and self.context.policy.allows_takeover:
             return self.formation.recovery.absent(self.log, self.replica.detector.now)
         return tuple(peer for peer in self.log.view.members if peer in self.context.down)
 
@@ -75,7 +75,7 @@ class Member:
     def is_settled(self) -> bool:
         """Whether this member need not look for peers. If anyone may found a swarm, the leader looks for rivals."""
         leads = self.log is not None and self.log.view.leader == self.context.me
-        seeks_rivals = leads and self.context.policy.lets_anyone_found()
+        seeks_rivals = leads and self.context.policy.lets_anyone_found
         return self.role is MemberRole.MEMBER and not seeks_rivals
 
     @property

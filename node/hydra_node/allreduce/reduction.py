@@ -8,16 +8,16 @@ result to all members (all-gather). This module sends nothing; `consensus.slot` 
 
 import dataclasses
 import math
-from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 import msgspec
+import numpy as np
 from blake3 import blake3
 
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution, ContributionBuffer
-from hydra_node.allreduce.core.events import Contributed, ResultPosition, Sum
+from hydra_node.allreduce.core.events import Contributed, Sum
 from hydra_node.allreduce.core.messages import Part, Plan, Report, Shard, ShardReceipt
 from hydra_node.allreduce.core.record import (
     Commitment,
@@ -28,12 +28,11 @@ from hydra_node.allreduce.core.record import (
     count_samples,
 )
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import Piece, join
+from hydra_node.allreduce.tensor.codec import Piece
 from hydra_node.allreduce.tensor.vectors import Vector
 
 
-@dataclass(frozen=True, slots=True)
-class ReduceSpec:
+class ReduceSpec(NamedTuple):
     """Inputs of a reduction: ordered contributors, their digests and weights, and the vector size."""
 
     contributors: tuple[str, ...]
@@ -161,10 +160,6 @@ class Reduction:
             return ShardReceipt.of(held.commitment, 0.0, "values are not finite"), values
         return ShardReceipt.of(held.commitment, squared_norm, ""), values
 
-    def mark_reported(self) -> None:
-        """Note that the leader is told of the shards held now, which their senders then cannot replace."""
-        self.reported = tuple(self.shards)
-
     def predict_spec(self) -> ReduceSpec | None:
         """Predict the spec if nobody is late or rejected, so that summing can start before the proposal.
 
@@ -197,14 +192,10 @@ class Reduction:
                 return None
             inputs.append(chunks)
         self.own_sum_id = spec.id
-        position = ResultPosition(self.plan.height, self.plan.view, self.plan.attempt, spec.size, start)
-        return Sum(spec.id, position, self.plan.step, stop - start, tuple(inputs), spec.weights)
+        plan = self.plan
+        return Sum(spec.id, plan.height, plan.attempt, plan.step, spec.size, start, stop - start, inputs, spec.weights)
 
     # all members
-
-    def mark_shards_sent(self) -> None:
-        """Note that this member has contributed. From now on it only resends what was lost."""
-        self.shards_sent = True
 
     def matches(self, record: StepRecord) -> bool:
         """Return whether a proposal has this attempt's shards."""
@@ -275,7 +266,12 @@ class Reduction:
             del self.parts[owner]
         if unsigned:
             return None
-        result = join([part.total for part in parts])
+        result = np.concatenate([part.total.values for part in parts])
+        # The parts stay available for retransmission. As views of the result, they take no memory of their own.
+        for owner, (start, stop) in record.shards.items():
+            part = self.parts[owner]
+            view = Piece(result[start:stop], chunk, part.total.digests, part.total.norms)
+            self.parts[owner] = part._replace(total=view)
         self.is_assembled = True
         return record, result
 
@@ -289,10 +285,6 @@ class Reduction:
             report = msgspec.structs.replace(report, received=(*kept, *new))
         self.reports[sender] = report
         self.deadlines.note_report(sender, now)
-
-    def confirm(self, contributors: Iterable[str]) -> None:
-        """Hold the owners to their receipts for these contributors, whatever they report later."""
-        self.confirmed.update(contributors)
 
     def observe_owners(self, now: float) -> None:
         """Measure the owners that delayed this attempt, so that one that overstates its speed loses its share."""

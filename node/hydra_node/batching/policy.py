@@ -5,23 +5,87 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.arrays import (
-    BoolArray,
-    FloatArray,
-    IntArray,
-    WorkerIndexed,
-    impute,
-    rank,
-    swarm_mean,
-)
-from hydra_node.batching.estimator import CostEstimator
-from hydra_node.batching.fairness import Turns
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed, impute, rank, swarm_mean
+from hydra_node.batching.estimator import CostEstimator, History
 from hydra_node.batching.packing import Items, Packer, Packing
-from hydra_node.batching.proven_speed import ProvenSpeed
 from hydra_node.batching.water_filling import Batch, water_fill
 
 PAY_DECAY = 0.99  # per step, of a difference in pay
 _FIRST_SHARE = 0.125  # of an equal share
+
+
+MAX_IDLE_STEPS = 16
+
+
+class Turns(WorkerIndexed):
+    """Decides who must get work: a newcomer at once, and an idle worker every 2, then 4, 8 and 16 steps.
+
+    Attributes:
+        idle_steps: The steps since each worker last had samples. A newcomer has missed one.
+    """
+
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        super().__init__(shape)
+        self.idle_steps = np.ones(shape, dtype=np.int64)
+        self._unwanted_steps = np.zeros(shape, dtype=np.int64)  # since a worker last had more than its turn
+        self._step = 0
+
+    def due(self, total: int, present: BoolArray) -> BoolArray:
+        """Return a mask of the workers that must get one of the next `total` samples; the longest idle go first."""
+        doublings = np.floor(np.log2(self._unwanted_steps + 1))
+        interval = np.minimum(2**doublings, MAX_IDLE_STEPS)
+        # Turns fall on the same steps for all workers, so that the swarm waits for its slow ones only once.
+        scheduled = (self.idle_steps > 0) & (self._step % interval == 0)
+        waiting = present & (scheduled | (self.idle_steps >= MAX_IDLE_STEPS))
+        due: BoolArray = waiting & (rank(-self.idle_steps * waiting) < total)
+        return due
+
+    def record(self, sizes: IntArray, due: BoolArray) -> None:
+        """Note the local batch sizes of a step, and who was due in it."""
+        self.idle_steps = np.where(sizes > 0, 0, self.idle_steps + 1)
+        self._unwanted_steps = np.where(sizes > due, 0, self._unwanted_steps + 1)
+        self._step += 1
+
+
+_TOLERANCE = 1.25  # times the proven speed, so that an honest worker's share can grow
+_PROOF_STEPS = 8
+
+
+class ProvenSpeed(WorkerIndexed):
+    """How many samples each worker has delivered in how many seconds, by the leader's clock."""
+
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        super().__init__(shape)
+        self._samples = History(shape)
+        self._seconds = History(shape)
+
+    def observe(self, samples: IntArray, seconds: FloatArray) -> None:
+        """Note a step's local batches, padding included, and their times. A batch without a time proves no speed."""
+        seconds = np.where(seconds > 0, seconds, np.inf)
+        self._samples.append(np.where(samples > 0, samples, np.nan))
+        self._seconds.append(np.where(samples > 0, seconds, np.nan))
+
+    def justified(self, sizes: IntArray, has_room: BoolArray) -> FloatArray:
+        """Return the most samples that each worker's speed justifies, compared with those who could take them instead.
+
+        Args:
+            sizes: The local batches that the policy has chosen.
+            has_room: Mask of the workers that could take more.
+        """
+        # Uploads do not count, because the leader cannot time them: a false report would prove a false speed.
+        speeds = np.nan_to_num(self._samples.values[:_PROOF_STEPS] / self._seconds.values[:_PROOF_STEPS])
+        # A worker's best step counts against the others' latest. So a pause does not cost it its share, and it can
+        # take over at once from one that has slowed down.
+        own = _TOLERANCE * speeds.max(axis=0)
+        rivals = _sum_of_others(has_room * speeds[0])
+        contested = sizes + _sum_of_others(np.where(has_room, sizes, 0.0))
+        samples: FloatArray = contested * np.divide(own, own + rivals, out=np.ones(self.shape), where=rivals > 0)
+        return samples
+
+
+def _sum_of_others(values: FloatArray) -> FloatArray:
+    others: FloatArray = values.sum(axis=-1, keepdims=True) - values
+    return others
 
 
 @dataclass(frozen=True, slots=True)

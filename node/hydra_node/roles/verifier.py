@@ -24,11 +24,10 @@ from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outco
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.roles.participant.account import require_tokens
-from hydra_node.runner import accusations, stretches, verification
+from hydra_node.runner import accusations, verification
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.stretches import StartWorker, StretchReplay
-from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep
+from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, StartWorker, StretchReplay
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
@@ -106,7 +105,7 @@ class JobVerification:
 
         saved = KeptCheckpoints(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
         start = await self._start(certified, saved, stop)
-        planned = await asyncio.to_thread(stretches.plan, certified, start, stop, self.kept)
+        planned = await asyncio.to_thread(verification.plan_stretches, certified, start, stop, self.kept)
         with if_interrupted(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
         ):

@@ -74,18 +74,16 @@ def require_room(store: BlockStore, needed: int, inputs: Inputs | None = None) -
     Raises:
         HydraError: There is not enough room even so.
     """
-
-    def check() -> None:
-        stored = inputs.nbytes - inputs.missing_bytes(store) if inputs else 0
-        _check_room(store, needed - stored)
-
-    with contextlib.suppress(HydraError):
-        return check()
-    store.gc(grace_seconds=GRACE_SECONDS)
-    return check()
+    try:
+        _check_room(store, needed, inputs)
+    except HydraError:
+        store.gc(grace_seconds=GRACE_SECONDS)
+        _check_room(store, needed, inputs)
 
 
-def _check_room(store: BlockStore, needed: int) -> None:
+def _check_room(store: BlockStore, needed: int, inputs: Inputs | None) -> None:
+    if inputs is not None:
+        needed -= inputs.nbytes - inputs.missing_bytes(store)
     free = shutil.disk_usage(store.directory).free
     if needed > free:
         raise HydraError(

@@ -1,12 +1,15 @@
 """Take all steps of a trusted job in this process, to the same bits as a swarm of one trainer."""
 
+import asyncio
 import math
 import statistics
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import CancelledError
 from datetime import timedelta
 from pathlib import Path
+from typing import TypeVar
 
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import Sampler
@@ -15,21 +18,44 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState
+from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Progress
-from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.system import filesystem
+from hydra_node.runner.checkpoints import KeptCheckpoints
 
-CHECKPOINT_FILE = "checkpoint.safetensors"
 CHECKPOINT_SECONDS = 60.0
 PROGRESS_SECONDS = 5.0
 DIVERGED_STEPS = 20  # in a row without a finite loss; fewer may be bad batches, whose gradients count as zero
 _TRAINER = "local"
 
 Observer = Callable[[FlatModel, TrainState], bool]
+
+
+T = TypeVar("T")
+
+
+async def run_stoppable(work: Callable[[], T]) -> T:
+    """Call `work` in a thread. On cancellation, its graphs raise `concurrent.futures.CancelledError`."""
+    stopping = threading.Event()
+
+    def raise_if_stopping() -> None:
+        if stopping.is_set():
+            raise CancelledError
+
+    def run() -> T:
+        cancellation_check.set(raise_if_stopping)
+        return work()
+
+    working = asyncio.create_task(asyncio.to_thread(run))
+    try:
+        return await asyncio.shield(working)
+    except asyncio.CancelledError:
+        stopping.set()
+        await working  # it may still write files, under a lock that the caller holds
+        raise
 
 
 def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
@@ -65,11 +91,11 @@ def train_alone(
         InsufficientMemoryError: The model does not fit on this machine.
         HydraError: Training has diverged.
     """
-    file = folder / CHECKPOINT_FILE
+    saved = KeptCheckpoints(folder / "resume")
     program = open_program(ipfs, spec)
     samples, _ = open_samples(ipfs, program).split(spec)
     model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
-    state = _load(file, model)
+    state = _load(saved, model)
     if state.step:
         report(Note(f"resuming after step {state.step:,}"))
 
@@ -82,7 +108,7 @@ def train_alone(
                 return state
             losses.append(take_step(model, samples, state))
         except CancelledError:
-            _save(file, state)
+            saved.keep_only(state)
             raise
         if math.isfinite(losses[-1]):
             last_finite_step = state.step
@@ -91,7 +117,7 @@ def train_alone(
         now = time.monotonic()
         is_last = state.step == spec.steps
         if is_last or now >= saved_at + CHECKPOINT_SECONDS:
-            _save(file, state)
+            saved.keep_only(state)
             saved_at = time.monotonic()
         taken = state.step - first_step
         interval = min(PROGRESS_SECONDS + (now - started) / 10, CHECKPOINT_SECONDS)  # a long run needs fewer lines
@@ -109,17 +135,13 @@ def _progress(spec: TrainingSpec, done: int, loss: float, step_seconds: float | 
     return Progress(text, done, loss if math.isfinite(loss) else None)
 
 
-def _load(file: Path, model: Model) -> TrainState:
-    for unfinished in file.parent.glob(f".{file.name}.*"):  # of a process that was killed while it saved
-        filesystem.discard(unfinished)
-    if not file.exists():
+def _load(saved: KeptCheckpoints, model: Model) -> TrainState:
+    steps = saved.steps()
+    if not steps:
         return TrainState.start(model.program.spec, model)
     try:
-        return TrainState.from_bytes(model.program, file.read_bytes(), model.threads)
+        return saved.load(model.program, steps[-1], model.threads)
     except InvalidStateError as error:
-        raise HydraError(f"cannot resume from {file}: {error.what}", remedy="delete it to start over") from error
-
-
-def _save(file: Path, state: TrainState) -> None:
-    with atomic_write(file) as output:
-        output.writelines(state.buffers())
+        raise HydraError(
+            f"cannot resume from {saved.folder}: {error.what}", remedy="delete it to start over"
+        ) from error

@@ -29,8 +29,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.stretches import Advance
-from hydra_node.runner.verification import CertifiedJob, ReplayTask
+from hydra_node.runner.verification import Advance, CertifiedJob, ReplayTask
 from hydra_node.system.memory import MEMORY_SHARE
 
 BUNDLE_BYTES = 16 << 20

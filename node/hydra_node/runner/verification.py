@@ -5,10 +5,12 @@ run that arrives at the certified digest proves that the model is the one that t
 divides such a run into the tasks that are defined here.
 """
 
+import asyncio
+import contextlib
 import logging
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
@@ -25,6 +27,7 @@ from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.job_files import checkpoint_limit, load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.registration import enrollment_of
@@ -183,6 +186,230 @@ class CertifiedJob:
         steps = [step for step in fetch_segment(self.ipfs, certification) if first <= step.record.step < stop]
         swarm = self.swarms[certification.launch]
         return ReplayTask(self.spec, steps, certification.certificate, swarm, dict(self.wallets), seconds)
+
+
+TASK_SECONDS = 5.0
+STATE_BYTES_PER_SECOND = 5e6  # a task lasts longer if its state is large, because the state is copied for each task
+SAVE_SECONDS = 30.0
+SAVE_COST_RATIO = 10  # the lowest ratio of the time spent replaying to the time spent saving
+MAX_STARTS = 3  # of a worker that keeps failing
+
+Advance = Callable[[TrainState, ReplayTask], Awaitable[TrainState]]
+"""Has a worker replay a task from a state, which stays unchanged. Returns the state reached, or raises HydraError."""
+
+
+StartWorker = Callable[[], contextlib.AbstractAsyncContextManager[Advance]]
+"""Starts a worker, which runs until the context ends. Raises HydraError."""
+
+
+@dataclass(eq=False, slots=True)
+class Stretch:
+    """Consecutive steps, of which those from `step` to before `stop` remain to be replayed.
+
+    Attributes:
+        file: Holds the state after `step` steps. None once it has been read.
+        state: The state from which the replay continues. Without it or a file, the stretch waits for the one before.
+        is_taken: Whether it is being replayed.
+        has_ended: Whether the replay has arrived at `stop`, or at a failure.
+        failure: The false step or the error that the verifier's own sandbox found.
+    """
+
+    step: int
+    stop: int
+    file: Path | None = None
+    state: TrainState | None = None
+    is_taken: bool = False
+    has_ended: bool = False
+    failure: FalseCertifiedStep | HydraError | None = None
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a worker can take it."""
+        has_start = self.file is not None or self.state is not None
+        return has_start and not self.is_taken and not self.has_ended
+
+
+class _WorkerFailedError(HydraError):
+    """A worker did not complete a task."""
+
+
+def plan_stretches(
+    certified: CertifiedJob, start: TrainState, stop: int, checkpoints: KeptCheckpoints
+) -> list[Stretch]:
+    """Divide the steps from `start` to before `stop` at those `checkpoints` that hold a certified state. Blocking."""
+    stretches = [Stretch(start.step, stop, state=start)]
+    for step in checkpoints.steps():
+        file = checkpoints.path(step)
+        if start.step < step < stop and certified.read_state(file, step) is not None:
+            stretches[-1].stop = step
+            stretches.append(Stretch(step, stop, file))
+    return stretches
+
+
+@dataclass
+class StretchReplay:
+    """One replay of a job's stretches.
+
+    Attributes:
+        certified: The job, opened in the verifier's own sandbox.
+        stretches: The result of `plan_stretches`. Stretches leave this list when they are joined, or follow a failure.
+        saved: Receives the latest state that is known to be true, from which an interrupted replay can resume.
+        on_progress: Called with the number of steps that have just been replayed.
+    """
+
+    certified: CertifiedJob
+    stretches: list[Stretch]
+    saved: KeptCheckpoints
+    on_progress: Callable[[int], None] = lambda _: None
+    _save_at: float = 0.0  # the monotonic time at which to save next, or 0 before the first save
+    _changed: asyncio.Condition = field(default_factory=asyncio.Condition)
+    _own_sandbox: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def run(self, workers: Sequence[StartWorker] = ()) -> tuple[TrainState, FalseCertifiedStep | None]:
+        """Replay until all steps are true, or the first false one is known.
+
+        Args:
+            workers: Each starts one worker. Without any, or once none is left, the verifier's own sandbox replays.
+
+        Returns:
+            The last true state, and the false step that follows it, if there is one.
+
+        Raises:
+            InvalidStepError: The committee certified a step or a state that does not follow. No trainer is to blame.
+            InvalidEvidenceError: A certificate names a file that does not hold its steps.
+            StorageError: No peer provides a segment.
+        """
+        async with (
+            in_background(*map(self._supervise, workers)) as supervisors,
+            in_background(self._replay_after(supervisors)),
+        ):
+            async with self._changed:
+                await self._changed.wait_for(lambda: self.stretches[0].has_ended)
+            # A thread cannot be canceled, and must not go on using the caller's model.
+            await self._own_sandbox.acquire()
+
+        [whole] = self.stretches
+        if isinstance(whole.failure, HydraError):
+            raise whole.failure
+        assert whole.state is not None
+        await self._save(whole, whole.state)
+        return whole.state, whole.failure
+
+    async def _supervise(self, start_worker: StartWorker) -> None:
+        """Keep one worker busy, and replace it if it fails. Returns on giving up."""
+        for _ in range(MAX_STARTS):
+            try:
+                async with start_worker() as worker:
+                    await self._take_stretches(worker)
+            except _WorkerFailedError as error:
+                _log.warning("a worker failed, so its task was repeated here: %s", error)
+            except HydraError as error:
+                _log.warning("a worker could not start: %s", error)
+                return
+
+    async def _replay_after(self, supervisors: Sequence[asyncio.Task[None]]) -> None:
+        if supervisors:
+            await asyncio.wait(supervisors)
+            _log.warning("no worker is left, so this machine replays the remaining steps")
+        await self._take_stretches(None)
+
+    async def _take_stretches(self, worker: Advance | None) -> None:
+        """Replay the earliest free stretch on a worker, or else in the verifier's own sandbox, until canceled."""
+        while True:
+            async with self._changed:
+                await self._changed.wait_for(lambda: any(each.is_ready for each in self.stretches))
+                stretch = next(each for each in self.stretches if each.is_ready)
+                stretch.is_taken = True
+            try:
+                await self._replay(stretch, worker)
+            except _WorkerFailedError:
+                raise
+            except HydraError as error:  # it must not hide a false step in an earlier stretch
+                stretch.failure = error
+                self._end(stretch)
+            finally:
+                stretch.is_taken = False
+                async with self._changed:
+                    self._changed.notify_all()
+
+    async def _replay(self, stretch: Stretch, worker: Advance | None) -> None:
+        if stretch.file is not None:
+            loaded = await asyncio.to_thread(self.certified.read_state, stretch.file, stretch.step)
+            stretch.file = None
+            stretch.state = loaded or stretch.state
+        if stretch.state is None:  # the file has been deleted since the plan was made
+            return
+
+        while stretch.state.step < stretch.stop and stretch.failure is None:
+            if stretch not in self.stretches:
+                return
+            await self._run_task(stretch, stretch.state, worker)
+        if stretch.failure is None and stretch in self.stretches[:-1]:
+            await asyncio.to_thread(self._check_next_step_follows, stretch.state)
+        await self._save(stretch, stretch.state)
+        self._end(stretch)
+
+    async def _run_task(self, stretch: Stretch, state: TrainState, worker: Advance | None) -> None:
+        """Advance a stretch from its `state` for some seconds. Raises _WorkerFailedError only after doing so."""
+        seconds = max(TASK_SECONDS, max_state_bytes(self.certified.spec) / STATE_BYTES_PER_SECOND)
+        if not self._save_at:  # save after one step, so that a full disk shows before hours are spent
+            seconds = 0.0
+        task = await asyncio.to_thread(self.certified.task, state.step, stretch.stop, seconds)
+
+        worker_error = None
+        if worker is not None:
+            try:
+                state = stretch.state = await self._delegate(worker, state, task)
+            except HydraError as error:
+                worker_error = error
+        if worker is None or worker_error is not None:
+            async with self._own_sandbox:
+                if stretch not in self.stretches:
+                    return
+                stretch.failure = await asyncio.to_thread(task.run, self.certified.model, self.certified.samples, state)
+
+        if time.monotonic() >= self._save_at:
+            await self._save(stretch, state)
+        self.on_progress(state.step - stretch.step)
+        stretch.step = state.step
+        if worker_error is not None and stretch.failure is None:
+            raise _WorkerFailedError(worker_error.what) from worker_error
+
+    async def _delegate(self, worker: Advance, state: TrainState, task: ReplayTask) -> TrainState:
+        """Return the later, certified state that a worker reaches. Raises HydraError if it reaches none."""
+        reached = await worker(state, task)
+        if not 0 < reached.step - state.step <= len(task.steps):
+            raise HydraError(f"it did not reproduce step {state.step:,}")
+        if not await asyncio.to_thread(self.certified.is_certified, reached):
+            raise HydraError(f"its state after {reached.step:,} steps is not the certified one")
+        return reached
+
+    def _check_next_step_follows(self, state: TrainState) -> None:
+        """Raise InvalidStepError unless the next stretch begins at `state`. Trainers could have swapped the state."""
+        following = next(self.certified.steps(state.step, state.step + 1))
+        sampler_after(self.certified.spec, state, following.record)
+
+    def _end(self, stretch: Stretch) -> None:
+        """Join a true stretch to the next one, or drop all that follow a failed one."""
+        if stretch not in self.stretches:
+            return
+        stretch.has_ended = True
+        index = self.stretches.index(stretch)
+        if stretch.failure is not None:
+            del self.stretches[index + 1 :]
+        elif stretch is not self.stretches[-1]:
+            following = self.stretches[index + 1]
+            following.state = following.state or stretch.state  # in case its file is gone
+            del self.stretches[index]
+
+    async def _save(self, stretch: Stretch, state: TrainState) -> None:
+        # The state of a later stretch is not known to be true yet, so no replay may resume from it.
+        if stretch is not self.stretches[0]:
+            return
+        started = time.monotonic()
+        await asyncio.to_thread(self.saved.keep_only, state)
+        finished = time.monotonic()
+        self._save_at = finished + max(SAVE_SECONDS, SAVE_COST_RATIO * (finished - started))
 
 
 def _check(step: SignedStep, spec: TrainingSpec, swarm: bytes, wallets: Mapping[str, str]) -> None:

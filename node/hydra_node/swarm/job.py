@@ -70,11 +70,6 @@ class SwarmJob:
         return hashlib.scrypt((self.invitation or "").encode(), salt=salt, n=2**14, r=8, p=1, dklen=32)
 
     @property
-    def all_reduces(self) -> int:
-        """The all-reduces from `start_step` to the end, if no member fails."""
-        return self.steps - self.start_step
-
-    @property
     def is_lossy(self) -> bool:
         return self.codec != "fp32"
 

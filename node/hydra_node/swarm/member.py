@@ -24,8 +24,7 @@ from hydra_node.swarm.dry_run import DryRun, LossObserver
 from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.model import MONITOR, LoopModel
-from hydra_node.swarm.network import NetworkThread
-from hydra_node.swarm.setup import Setup
+from hydra_node.swarm.network import NetworkThread, Setup, shorten
 from hydra_node.swarm.update import NO_SCALER, Stateful, UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 from hydra_node.system import allocator
@@ -177,7 +176,7 @@ class Swarm:
         Call it on every remaining member, only if the others are gone for good. If they are merely cut off, both sides
         keep training, and one loses its progress when they meet again. The request lapses with the next step.
         """
-        self._network.take_over()
+        self._network.absent_are_gone.set()
 
     def batches(
         self,
@@ -323,7 +322,7 @@ class Swarm:
         self._dry_run = None
         self._has_started = True
 
-        setup = Setup.of(self.job.describe() | data | model.describe(), model.describe_start())
+        setup = Setup(shorten(self.job.describe() | data | model.describe()), shorten(model.describe_start()))
         self._workload = LoopWorkload(model, self._network.peer_id, self._network.senders)
         self._network.train(self._workload, setup)
 

@@ -134,7 +134,7 @@ class LoopModel:
         model = cls(job, rule, modules, metrics)
         model.guard.check()
         # This shows at once whether the state can be sent, and converts the optimizers' state to float32.
-        model.load(model.dump())
+        model.load_state(update.load_state(update.dump_state(model.state())))
         return model
 
     # The loop's side
@@ -254,14 +254,6 @@ class LoopModel:
                 tensor.copy_(value)
             self.rule.load_state(state["rule"])
         self.steps = state["steps"]
-
-    def dump(self) -> memoryview:
-        """Return a copy of `state`."""
-        return update.dump_state(self.state())
-
-    def load(self, data: bytes | memoryview) -> None:
-        """Load the output of `dump`. Raises InvalidStateError."""
-        self.load_state(update.load_state(data))
 
     def digest(self) -> bytes:
         """Return the BLAKE3 digest of the parameters and buffers."""

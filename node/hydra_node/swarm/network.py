@@ -8,31 +8,115 @@ import contextlib
 import hashlib
 import logging
 import threading
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from pathlib import Path
 
+import msgspec
 import numpy as np
 from blake3 import blake3
 
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
+from hydra_node.allreduce.runtime.rendezvous import Rendezvous
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.p2p import tasks
 from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
-from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.frames import Buffer
+from hydra_node.p2p.transport.frames import Buffer, Message
+from hydra_node.swarm.errors import SetupMismatchError
 from hydra_node.swarm.job import SwarmJob
-from hydra_node.swarm.setup import Setup, SetupCheck
 from hydra_node.swarm.workload import LoopWorkload
 from hydra_node.system import filesystem
 from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
 
 log = logging.getLogger(__name__)
+
+
+POLL_SECONDS = 1.0
+REQUEST_SECONDS = 2.0
+_SHOWN = 200
+
+
+class Setup(msgspec.Struct, frozen=True):
+    """Descriptions by name. All members must agree on `shared`, and those that start a swarm on `initial` too."""
+
+    shared: dict[str, str]
+    initial: dict[str, str]
+    created_at: int = msgspec.field(default_factory=time.time_ns)
+    in_swarm: bool = False
+
+    def swarm_id(self, secret: bytes) -> bytes:
+        """Return an identifier that keeps members with other setups out, even if they have not noticed yet."""
+        return hashlib.sha256(secret + msgspec.json.encode(self.shared, order="sorted")).digest()
+
+    def check(self, theirs: "Setup", owner: str) -> None:
+        """Raise SetupMismatchError, with the names of the differences, unless `theirs` agrees."""
+        here, there = (each.shared if theirs.in_swarm else each.shared | each.initial for each in (self, theirs))
+        names = [name for name in here | there if here.get(name) != there.get(name)]
+        if names:
+            found = "; ".join(f"{name} ({here.get(name)} here, {there.get(name)} there)" for name in names)
+            raise SetupMismatchError(
+                f"this process differs from {owner} in: {found}",
+                remedy="run the same program on all members, with the same seed if it creates such values at random",
+            )
+
+
+class SetupCheck:
+    """Answers with this member's `setup`, and asks the other holders of the `secret` for theirs until `in_swarm`."""
+
+    def __init__(self, node: PeerNode, secret: bytes, setup: Setup, in_swarm: Callable[[], bool]) -> None:
+        self._node = node
+        self._setup = setup
+        self._in_swarm = in_swarm
+        self._rendezvous = Rendezvous(node, secret)
+
+    @contextlib.contextmanager
+    def serving(self) -> Iterator[None]:
+        async def answer(_peer: PeerId, _request: Message) -> Message:
+            return Message(msgspec.json.encode(msgspec.structs.replace(self._setup, in_swarm=self._in_swarm())))
+
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._rendezvous.withdraw)
+            stack.callback(self._node.handle(self._rendezvous.protocol, answer))
+            yield
+
+    async def compare(self) -> None:
+        """Raise SetupMismatchError if a peer that is in a swarm, or was there first, has another setup."""
+        async with asyncio.TaskGroup() as tasks:
+            answers = {peer: tasks.create_task(self._ask(peer)) for peer in await self._rendezvous.find()}
+        for peer, answer in answers.items():
+            theirs = answer.result()
+            if theirs is None or self._in_swarm():
+                continue
+            if theirs.in_swarm or theirs.created_at <= self._setup.created_at:
+                self._setup.check(theirs, peer)
+
+    async def watch(self) -> None:
+        """Repeat `compare` until this member is in a swarm."""
+        while not self._in_swarm():
+            await asyncio.sleep(POLL_SECONDS)
+            await self.compare()
+
+    async def _ask(self, peer: PeerId) -> Setup | None:
+        try:
+            response = await self._node.request(peer, self._rendezvous.protocol, timeout=REQUEST_SECONDS)
+            return msgspec.json.decode(response.body, type=Setup)
+        except (PeerError, msgspec.DecodeError, RecursionError):
+            return None  # announcements outlive their peers
+
+
+def shorten(texts: Mapping[str, str]) -> dict[str, str]:
+    """Replace each description that is too long for an error message by its digest."""
+    return {
+        name: text if len(text) <= _SHOWN else hashlib.sha256(text.encode()).hexdigest() for name, text in texts.items()
+    }
 
 
 _DIGEST = 32
@@ -96,7 +180,7 @@ class NetworkThread:
         self.address = ""
         self._job = job
         self._folder = folder
-        self._absent_are_gone = threading.Event()
+        self.absent_are_gone = threading.Event()
         self._bootstrap = [PeerAddress.parse(text) for text in job.bootstrap]
         self.senders = [str(each.peer_id) for each in self._bootstrap] or [str(self.peer_id)]
         name = hashlib.sha256(job.secret + repr(job.describe()).encode()).hexdigest()[:16]
@@ -107,7 +191,7 @@ class NetworkThread:
         members = max(job.min_trainers, 2 if known_hosts else 1)
         # Clipping contributions protects against liars, but would change the gradient of members that trust each other.
         self._options = CollectiveOptions(min_members=members, codec=job.codec, clip_slack=0)
-        self._until = 1 + job.all_reduces  # step 0 broadcasts the initial parameters
+        self._until = 1 + job.steps - job.start_step  # step 0 broadcasts the initial parameters
         self._started: Future[None] = Future()
         self._ready: Future[tuple[LoopWorkload, Setup]] = Future()
         self._ended: Future[None] = Future()
@@ -122,9 +206,6 @@ class NetworkThread:
     def train(self, workload: LoopWorkload, setup: Setup) -> None:
         """Form or join the swarm."""
         self._ready.set_result((workload, setup))
-
-    def take_over(self) -> None:
-        self._absent_are_gone.set()
 
     def leave(self) -> None:
         self._leaving.set_result(None)
@@ -183,7 +264,7 @@ class NetworkThread:
                 workload,
                 self._options,
                 on_commit=self._on_commit,
-                absent_are_gone=self._absent_are_gone.is_set,
+                absent_are_gone=self.absent_are_gone.is_set,
                 policy=TRUSTED_PEERS,
             )
             check = SetupCheck(node, self._job.secret, setup, lambda: collective.view is not None)
@@ -191,7 +272,7 @@ class NetworkThread:
                 await self._train(collective, check, self._open_checkpoint(swarm_id))
 
     def _on_commit(self, _: object) -> None:
-        self._absent_are_gone.clear()
+        self.absent_are_gone.clear()
 
     def _open_checkpoint(self, swarm_id: bytes) -> LocalCheckpoint | None:
         if self._job_dir is None:

@@ -9,9 +9,8 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, TypeVar
+from typing import TypeVar
 
 import msgspec
 import numpy as np
@@ -36,23 +35,6 @@ log = logging.getLogger(__name__)
 _T = TypeVar("_T")
 
 BROADCAST_RANGES: Ranges = ((0, 1),)  # assigned in step 0 to the member that broadcasts its initial parameters
-
-
-@dataclass(frozen=True, slots=True)
-class DeferredCall(Generic[_T]):
-    """A call that the training thread runs between two batches."""
-
-    function: Callable[[], _T]
-    future: "Future[_T]" = field(default_factory=Future)
-
-    def run(self) -> None:
-        """Run the call unless it was canceled, and set its result or exception on the future."""
-        if not self.future.set_running_or_notify_cancel():
-            return
-        try:
-            self.future.set_result(self.function())
-        except Exception as error:  # noqa: BLE001  # re-raised where the future is awaited
-            self.future.set_exception(error)
 
 
 class LocalBatch:
@@ -93,7 +75,7 @@ class LoopWorkload:
         self._global_batch = model.job.global_batch
         self._planner = Planner(model.job.shares, self._global_batch)
         self._partial: tuple[int, torch.Tensor] | None = None  # the samples of an incomplete batch, and their sum
-        self._requests: SimpleQueue[DeferredCall[Any] | LocalBatch | None] = SimpleQueue()
+        self._requests: SimpleQueue[Callable[[], None] | LocalBatch | None] = SimpleQueue()
         self._ended = False
         self._consistent = True
 
@@ -106,13 +88,12 @@ class LoopWorkload:
                 request = self._requests.get(timeout=WAKE_SECONDS)
             except Empty:
                 continue
-            match request:
-                case DeferredCall() as call:
-                    call.run()
-                case None:
-                    self._ended = True
-                case local_batch:
-                    return local_batch
+            if isinstance(request, LocalBatch):
+                return request
+            if request is None:
+                self._ended = True
+            else:
+                request()
         return None
 
     def decline_until_end(self, current: LocalBatch | None) -> None:
@@ -243,6 +224,16 @@ class LoopWorkload:
         return digest
 
     async def _defer(self, function: Callable[[], _T]) -> _T:
-        call = DeferredCall(function)
-        self._requests.put(call)
-        return await asyncio.wrap_future(call.future)
+        """Have the training thread call `function` between two batches, and return or raise its outcome."""
+        future = Future[_T]()
+
+        def run() -> None:
+            if not future.set_running_or_notify_cancel():
+                return
+            try:
+                future.set_result(function())
+            except Exception as error:  # noqa: BLE001  # re-raised where the future is awaited
+                future.set_exception(error)
+
+        self._requests.put(run)
+        return await asyncio.wrap_future(future)

@@ -16,7 +16,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
-from hydra_node.runner import stretches, verification
+from hydra_node.runner import verification
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.runner.verification import CertifiedJob
@@ -93,7 +93,7 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, sandbox: Job
     lying = replace(certified, head=replace(certified.head, certifications=(forged, *later)))
     state, saved = TrainState.initial(program), KeptCheckpoints(cluster.folder / "saved")
     with pytest.raises(InvalidStepError, match="does not follow"):
-        await stretches.StretchReplay(lying, stretches.plan(lying, state, STEPS, saved), saved).run()
+        await verification.StretchReplay(lying, verification.plan_stretches(lying, state, STEPS, saved), saved).run()
 
 
 async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> None:

@@ -17,8 +17,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.segments import InvalidStepError
-from hydra_node.runner.stretches import Advance, StartWorker, StretchReplay
-from hydra_node.runner.verification import ReplayTask
+from hydra_node.runner.verification import Advance, ReplayTask, StartWorker, StretchReplay
 from tests.support.ipfs.server import serving
 from tests.support.training.certified_job import STEPS, ScriptedJob, first_false_step, published_program
 

@@ -31,7 +31,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, rounding_key
-from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
+from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
 from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, InvariantChecker, gradient, plan
 from tests.simulators.allreduce.schedule import Crash, Schedule
@@ -197,7 +197,7 @@ class Simulator:
             )
         )
         machine = Machine(name, index, member, self.schedule.steps)
-        if not self.policy.accepts_unknown_state():
+        if not self.policy.accepts_unknown_state:
             member.context.state_digest = machine.reported_digest = machine.digest()
         self.machines[name] = machine
         others = tuple(peer for peer in self._names if peer != name)
@@ -297,7 +297,7 @@ class Simulator:
         return ev.Restored(step, machine.digest(), machine.constraints)
 
     def _reduce_shard(self, work: ev.Sum) -> Event:
-        return ev.Summed(work, reduce_shard(work, np.empty(work.length, DTYPE), self._codec))
+        return ev.Summed(work, reduce_shard(work, self._codec))
 
     def _compute(self, machine: Machine, step: int, ranges: Ranges) -> Event:
         self._save_checkpoint(machine)

@@ -5,8 +5,6 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import partial
 
-import numpy as np
-
 from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
@@ -20,7 +18,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.tensor.codec import CODECS, measure
-from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
+from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.protocol.jobs.certified_head import CertifiedHead
 from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, gradient, plan
@@ -211,7 +209,7 @@ class Trainer(Node):
         state = session.state
         match action:
             case ev.Sum():
-                return ev.Summed(action, reduce_shard(action, np.empty(action.length, DTYPE), CODEC))
+                return ev.Summed(action, reduce_shard(action, CODEC))
             case ev.Restore(step, data):
                 session.state = state = State(step, from_bytes(bytes(data)))
                 return ev.Restored(step, state.digest, state.constraints)

@@ -23,7 +23,7 @@ def false_sum(first: int) -> type[Member]:
     class FalseSum(Slot):
         def summed(self, work: Sum, total: Piece) -> None:
             if self.log.step >= first:
-                total = measure(total.values / np.float32(2), work.position.size)
+                total = measure(total.values / np.float32(2), work.size)
             super().summed(work, total)
 
     return _member(slot=FalseSum)

@@ -17,10 +17,9 @@ from hydra_node.datasets.columns import Column
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead
 from hydra_node.protocol.jobs.segments import encode_segment
-from hydra_node.runner import stretches
+from hydra_node.runner import verification
 from hydra_node.runner.checkpoints import KeptCheckpoints
-from hydra_node.runner.stretches import StartWorker
-from hydra_node.runner.verification import CertifiedJob
+from hydra_node.runner.verification import CertifiedJob, StartWorker
 from tests.support.training.programs import mlp_program, publish
 from tests.support.validator.scripted_swarm import SWARM, Swarm, identities, negated, wallet_of
 
@@ -67,13 +66,13 @@ class ScriptedJob:
         certified = CertifiedJob(1, program.spec, swarm.model, samples, head, wallets, {1: SWARM}, ipfs)
         return cls(certified, kept, KeptCheckpoints(folder / "saved"))
 
-    def plan(self) -> stretches.StretchReplay:
+    def plan(self) -> verification.StretchReplay:
         start = self.certified.latest_state(self.saved, STEPS) or TrainState.initial(self.certified.model.program)
-        planned = stretches.plan(self.certified, start, STEPS, self.kept)
-        return stretches.StretchReplay(self.certified, planned, self.saved)
+        planned = verification.plan_stretches(self.certified, start, STEPS, self.kept)
+        return verification.StretchReplay(self.certified, planned, self.saved)
 
 
-async def first_false_step(replay: stretches.StretchReplay, workers: Sequence[StartWorker] = ()) -> int | None:
+async def first_false_step(replay: verification.StretchReplay, workers: Sequence[StartWorker] = ()) -> int | None:
     """Run a replay on workers, check the state that it returns, and return the number of the false step, if any."""
     state, false_step = await replay.run(workers)
     number = None if false_step is None else false_step.charge.step.record.step

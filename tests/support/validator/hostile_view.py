@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from hydra_node.allreduce.core import commit_proof, record
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.commit_proof import IdentityKeys
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Commitment, MembershipView, Record, StepRecord, ViewRecord

@@ -13,7 +13,7 @@ from msgspec import structs
 from examples.demo.adversaries.gradients import Adversary
 from harness.identities import seeded_identity
 from hydra_node.allreduce.core import commit_proof, record
-from hydra_node.allreduce.core.keys import IdentityKeys
+from hydra_node.allreduce.core.commit_proof import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import MembershipView, Ranges, Record, StepRecord, ViewRecord

@@ -10,15 +10,13 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Self
 
-import numpy as np
-
 from examples.demo.adversaries.gradients import SLOW_SECONDS
 from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.commit_proof import DOMAIN, IdentityKeys
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Action, Event
-from hydra_node.allreduce.core.keys import DOMAIN, IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
@@ -185,7 +183,7 @@ class VirtualSwarm:
                 self._at(self._now + LATENCY_SECONDS, lambda: self._feed(to, ev.Received(peer, message)))
                 return
             case ev.Sum():
-                total = reduce_shard(action, np.empty(action.length, "<f4"), codec)
+                total = reduce_shard(action, codec)
                 self._at(self._now + LATENCY_SECONDS, lambda: self._feed(peer, ev.Summed(action, total)))
                 return
             case ev.RequestContribution(step):

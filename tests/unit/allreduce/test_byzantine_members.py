@@ -1,6 +1,5 @@
 """A single Byzantine member cannot halt the swarm."""
 
-import dataclasses
 from collections.abc import Callable, Iterable, Mapping
 from unittest import mock
 
@@ -85,7 +84,7 @@ def test_wrong_size_contribution_is_rejected_even_if_it_is_the_only_one() -> Non
     class Short(Member):
         def handle(self, event: Event, now: float) -> list[Action]:
             if self.context.me == OTHER and isinstance(event, Contributed):
-                event = dataclasses.replace(event, measured=measure(event.measured.values[:5], 5))
+                event = msgspec.structs.replace(event, measured=measure(event.measured.values[:5], 5))
             return super().handle(event, now)
 
     sim = Simulator(Schedule(seed=1, peers=3, steps=3, bad=(0, 1), limit=60.0), Short)

@@ -1,6 +1,5 @@
 """Shard owners cannot keep a contribution out of a step, and contributors cannot frame owners."""
 
-import dataclasses
 from collections.abc import Callable, Iterable
 from unittest import mock
 
@@ -196,7 +195,7 @@ def test_leader_does_not_relay_an_oversized_vector() -> None:
     class Oversized(Tampering):
         def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
             if self.context.me == ATTACKER and isinstance(event, ev.Contributed):
-                event = dataclasses.replace(event, measured=measure(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
+                event = replace(event, measured=measure(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
             return super().handle(event, now)
 
         def _send(self, to: Iterable[str], message: msg.Message) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.allreduce.consensus.early_messages import EarlyMessages
+from hydra_node.allreduce.consensus.slot import EarlyMessages
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Commitment
 from hydra_node.allreduce.tensor.codec import CODECS

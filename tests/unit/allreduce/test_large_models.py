@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.options import CollectiveOptions
-from hydra_node.allreduce.recovery import state_transfer
+from hydra_node.allreduce.replication import state_transfer
 from tests.simulators.allreduce.schedule import Crash, Pause, Schedule
 from tests.simulators.allreduce.simulator import Machine, Simulator
 

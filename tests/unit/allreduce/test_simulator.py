@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Literal
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -366,7 +367,7 @@ class ArrivalOrder(Slot):
             work = self.context.actions.pop()
             order = self._order(current, current.record.contributors if current.record else current.plan.participants)
             inputs = {name: [getattr(work, name)[index] for index in order] for name in ("contributions", "weights")}
-            self.context.actions.append(replace(work, **inputs))
+            self.context.actions.append(msgspec.structs.replace(work, **inputs))
 
 
 class TwoLeaders(Proposer):

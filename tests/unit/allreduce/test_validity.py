@@ -93,8 +93,8 @@ def test_a_leader_that_forges_a_record_is_replaced(forgery: str, first: int) -> 
 
 
 FALSE_CLAIMS: dict[str, Callable[[ev.Contributed], ev.Contributed]] = {
-    "computed from a different state": lambda done: dataclasses.replace(done, state_digest=b""),
-    "not the assigned number of samples": lambda done: dataclasses.replace(
+    "computed from a different state": lambda done: msgspec.structs.replace(done, state_digest=b""),
+    "not the assigned number of samples": lambda done: msgspec.structs.replace(
         done, contribution=dataclasses.replace(done.contribution, samples=0)
     ),
 }
@@ -116,7 +116,7 @@ def test_attachments_reach_the_record() -> None:
         def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
             if isinstance(event, ev.Contributed):
                 attached = dataclasses.replace(event.contribution, attachment=bytes(64))
-                event = dataclasses.replace(event, contribution=attached)
+                event = msgspec.structs.replace(event, contribution=attached)
             return super().handle(event, now)
 
     sim = Validated(Schedule(1, 3, 1), FOLLOWER, Attaches)

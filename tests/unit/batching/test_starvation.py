@@ -6,9 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.batching.arrays import FloatArray
-from hydra_node.batching.fairness import MAX_IDLE_STEPS
 from hydra_node.batching.learned import Action, Learned, Observation
 from hydra_node.batching.planner import POLICIES, BatchPlanner
+from hydra_node.batching.policy import MAX_IDLE_STEPS
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
 from tests.support.batch_schedules import pay_spread, random_schedule, run

@@ -16,7 +16,7 @@ from hydra_node.swarm import update
 from hydra_node.swarm.errors import UnsupportedLoopError
 from hydra_node.swarm.member import Accumulator
 from hydra_node.swarm.model import MONITOR, LoopModel
-from hydra_node.swarm.update import UpdateRule
+from hydra_node.swarm.update import UpdateRule, dump_state, load_state
 from tests.support.allreduce.mean import weighted_mean
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance
 
@@ -68,7 +68,7 @@ def assert_matches_plain_torch(make: Callable[[], Loop]) -> None:
     for step, positions in enumerate(BATCHES):
         if step == STEPS // 2:
             members[1] = (loop := make()), replicate(loop)
-            members[1][1].load(members[0][1].dump())
+            members[1][1].load_state(load_state(dump_state(members[0][1].state())))
         vectors = [contribute(*member, share) for member, share in zip(members, np.split(positions, [5]), strict=True)]
         for _, model in members:
             model.apply(weighted_mean(vectors, [5, BATCH - 5], [1, 1]))

@@ -22,7 +22,7 @@ from blake3 import blake3
 from hydra_node.allreduce.consensus.acceptor import MAX_ATTEMPT_GAP
 from hydra_node.allreduce.consensus.slot import Removal, Slot
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.context import Context
+from hydra_node.allreduce.core.context import Context, Stopwatch
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution
 from hydra_node.allreduce.core.events import RequestPlan
 from hydra_node.allreduce.core.log import Log
@@ -39,7 +39,6 @@ from hydra_node.allreduce.core.messages import (
     Status,
 )
 from hydra_node.allreduce.core.record import MembershipView, Ranges, Record, StepRecord, ViewRecord, count_samples
-from hydra_node.allreduce.core.stopwatch import Stopwatch
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.reduction import Reduction
 from hydra_node.allreduce.tensor import bounds, vectors
@@ -526,7 +525,7 @@ class Proposer:
             return
         disputes = proposal.disputes = proposal.disputes or Disputes(self.slot, current)
         # Otherwise an owner could withdraw a victim's receipt after decoys have used up the disputes.
-        current.confirm(draft.contributors)
+        current.confirmed.update(draft.contributors)
         delay = disputes.drive(draft, now) if self.context.options.grace else None
         if delay is not None:
             self._retry_at(delay.until, now, delay.owners)
@@ -581,7 +580,7 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
     the common state.
     """
     arrived, rejected = _arrived(current, log.view)
-    if context.policy.trusts_state_of_peers():
+    if context.policy.trusts_state_of_peers:
         reported = (report.state_digest for report in current.reports.values() if report.state_digest)
         state = _most_common(reported, context.state_digest)
     elif context.synced:
@@ -640,11 +639,11 @@ def _shard_limit(record: StepRecord, report: Report) -> float:
 def _objection(context: Context, plan: Plan, receipt: ShardReceipt, state: bytes, size: int) -> str:
     """Return why voters would refuse a step from `state` with this contribution, or an empty string."""
     policy = context.policy
-    is_excused = not receipt.state and policy.accepts_unknown_state()
+    is_excused = not receipt.state and policy.accepts_unknown_state
     if receipt.state != state and not is_excused:
         return "computed from a different state"
     assigned = count_samples(plan.ranges.get(receipt.peer, ()))
-    if receipt.samples != assigned and not policy.accepts_partial_batches():
+    if receipt.samples != assigned and not policy.accepts_partial_batches:
         return "not the assigned number of samples"
     return "" if receipt.size == size else "vector size mismatch"
 

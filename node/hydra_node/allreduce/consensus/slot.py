@@ -7,12 +7,12 @@ Nothing here blocks: `receive` handles a message, `drive` does what has become p
 
 import logging
 import math
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
 from hydra_node.allreduce.consensus.acceptor import Acceptor
-from hydra_node.allreduce.consensus.early_messages import EarlyMessages
 from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core import record as records
@@ -39,6 +39,39 @@ from hydra_node.system.logs import log_refusal
 log = logging.getLogger(__name__)
 
 MAX_BALLOTS = 64  # votes kept per sender
+
+
+MAX_MESSAGES = 32
+MAX_VECTORS = 2
+"""The most vectors buffered per sender. Further ones are dropped, and retransmitted when they are due."""
+
+
+class EarlyMessages:
+    """A buffer in which each member has its own quota, and all other peers share one."""
+
+    def __init__(self) -> None:
+        self._messages: list[tuple[str, msg.Fenced]] = []
+        self._counts: Counter[tuple[str, bool]] = Counter()
+
+    def add(self, sender: str, message: msg.Fenced, members: Collection[str]) -> None:
+        """Keep a message, unless its sender has used up its quota."""
+        is_vector = isinstance(message, msg.VectorMessage)
+        # A flood must not displace the messages of others. Identities cost nothing, so strangers share one quota.
+        account = (sender if sender in members else "", is_vector)
+        if self._counts[account] < (MAX_VECTORS if is_vector else MAX_MESSAGES):
+            self._counts[account] += 1
+            self._messages.append((sender, message))
+
+    def drain(self) -> list[tuple[str, msg.Fenced]]:
+        """Remove and return all messages with their senders, in order of arrival."""
+        messages = self._messages
+        self._messages = []
+        self._counts.clear()
+        return messages
+
+    def forget(self, peer: str) -> None:
+        """Discard the messages of `peer`."""
+        self._messages = [each for each in self._messages if each[0] != peer]
 
 
 class Removal(StrEnum):
@@ -350,7 +383,7 @@ class Slot:
                 context.requested = (plan.step, ranges)
                 context.actions.append(RequestContribution(plan.step, ranges))
             return
-        current.mark_shards_sent()
+        current.shards_sent = True
         context.send((self.view.leader,), msg.Computed(**self.fence(plan.attempt), digest=signed.commitment.digest))
         for owner in plan.owners:
             shard = current.shard(owner, len(signed.vector))
@@ -374,16 +407,15 @@ class Slot:
     def summed(self, work: Sum, total: Piece) -> None:
         """Distribute this member's reduced shard."""
         current = self.reduction
-        position = work.position
         me = self.context.me
         # The sum ran in another thread. Meanwhile a retry may have moved the shards.
-        if current is None or (position.height, position.attempt) != (self.log.height, current.plan.attempt):
+        if current is None or (work.height, work.attempt) != (self.log.height, current.plan.attempt):
             return
-        message = sum_message(self.context.swarm, work.step, work.spec_id, position.start, total.digests)
+        message = sum_message(self.context.swarm, work.step, work.spec_id, work.start, total.digests)
         part = SignedSum(work.spec_id, total, self.context.keys.sign(message))
         # Or the proposal may have arrived, with other inputs than this owner had guessed.
         if work.spec_id == current.own_sum_id and current.add_part(me, part):
-            self._send_part(current, me, position.size, self.context.others(self.view.members))
+            self._send_part(current, me, work.size, self.context.others(self.view.members))
 
     def _send_part(self, current: Reduction, owner: str, size: int, to: Iterable[str]) -> None:
         spec, total, signature = current.parts[owner]
@@ -412,7 +444,7 @@ class Slot:
 
     def _report(self, current: Reduction) -> None:
         signed = self.context.contribution
-        current.mark_reported()
+        current.reported = tuple(current.shards)  # from now on, their senders cannot replace these shards
         report = msg.Report(
             **self.fence(current.plan.attempt),
             received=tuple(received for received, _ in current.shards.values()),
@@ -457,7 +489,7 @@ class Slot:
 
     def _distrust_other_state(self) -> None:
         """Give up on a proposer that names another state. Trusting members would let `outvoted_by` settle it."""
-        if self.proposal is None or self.context.policy.trusts_state_of_peers():
+        if self.proposal is None or self.context.policy.trusts_state_of_peers:
             return
         attempt, record = self.proposal
         if isinstance(record, StepRecord) and _state_differs(self.context, record):
@@ -468,7 +500,7 @@ class Slot:
 
         They need this member's vote, so it must adopt their state. Fewer could be lying; more commit without it.
         """
-        if self.proposal is None or not self.context.policy.trusts_state_of_peers():
+        if self.proposal is None or not self.context.policy.trusts_state_of_peers:
             return ()
         attempt, record = self.proposal
         if not isinstance(record, StepRecord) or not _state_differs(self.context, record):
@@ -581,10 +613,10 @@ def _is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
         return False
     if record.codec != context.options.codec:
         return False
-    if not record.has_assigned_samples() and not context.policy.accepts_partial_batches():
+    if not record.has_assigned_samples() and not context.policy.accepts_partial_batches:
         return False
     # Samples decide pay, and clip factors decide influence. Without these checks the leader could falsify both.
-    signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state())
+    signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state)
     is_clipped = record.is_clipped_correctly(context.options.clip_slack, context.options.max_norm)
     return len(signers) == len(record.contributors) and is_clipped
 
@@ -600,7 +632,7 @@ def _state_differs(context: Context, record: StepRecord) -> bool:
     if not context.synced:
         return False
     is_unknown = not context.state_digest or not record.state_digest
-    if is_unknown and context.policy.accepts_unknown_state():
+    if is_unknown and context.policy.accepts_unknown_state:
         return False
     return record.state_digest != context.state_digest
 

@@ -1,14 +1,42 @@
 """Commit proofs: a quorum's signed votes, which show a peer that did not vote that a record is committed."""
 
+from typing import Protocol
+
 import msgspec
 
-from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import GENESIS_VIEW, MembershipView, Record, ViewRecord
 from hydra_node.allreduce.core.record import digest as record_digest
 from hydra_node.allreduce.errors import InvalidCommitProofError
+from hydra_node.p2p.identity import Identity, verify
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
+
+
+DOMAIN = "hydra-collective/1"
+
+
+class SigningKeys(Protocol):
+    """Signs as this peer and verifies other peers' signatures."""
+
+    def sign(self, message: bytes) -> bytes:
+        """Return this peer's signature of `message`."""
+
+    def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
+        """Return whether `peer` signed `message`; False for malformed input."""
+
+
+class IdentityKeys:
+    """`SigningKeys` backed by a peer's Ed25519 identity."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+
+    def sign(self, message: bytes) -> bytes:
+        return self._identity.sign(message, domain=DOMAIN)
+
+    def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
+        return verify(peer, message, signature, domain=DOMAIN)
 
 
 class CommitProof(msgspec.Struct, frozen=True):
@@ -48,9 +76,9 @@ def check(
     needed = view.majority
     if isinstance(record, ViewRecord):
         if record.view == GENESIS_VIEW:
-            if not policy.founds_by_majority():
+            if not policy.founds_by_majority:
                 needed = len(voters)
-        elif record.takes_over and policy.allows_takeover():
+        elif record.takes_over and policy.allows_takeover:
             voters = record.next.members
             needed = 1
     if record.view not in {GENESIS_VIEW, view.number}:

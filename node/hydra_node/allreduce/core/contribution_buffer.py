@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from hydra_node.allreduce.core.keys import SigningKeys
+from hydra_node.allreduce.core.commit_proof import SigningKeys
 from hydra_node.allreduce.core.record import Commitment, Ranges, count_samples
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece

@@ -1,8 +1,9 @@
 """Inputs (events) and outputs (actions) of the member state machine."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from enum import Enum
+
+from msgspec import Struct
 
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.core.record import Ranges
@@ -15,58 +16,54 @@ from hydra_node.p2p.transport.frames import Buffer
 # events
 
 
-@dataclass(frozen=True, slots=True)
-class Received:
+class Event(Struct, frozen=True):
+    """Base class of the inputs of `Member.handle`."""
+
+
+class Received(Event, frozen=True):
     """A message arrived from an authenticated peer."""
 
     sender: str
     message: Message
 
 
-@dataclass(frozen=True, slots=True)
-class Malformed:
+class Malformed(Event, frozen=True):
     """A peer sent a malformed message."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
-class ReceivingEntries:
+class ReceivingEntries(Event, frozen=True):
     """A large `Committed` message of `size` bytes has started to arrive from `peer`."""
 
     peer: str
     size: int
 
 
-@dataclass(frozen=True, slots=True)
-class PeerDown:
+class PeerDown(Event, frozen=True):
     """The connection with a peer closed."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
-class Discovered:
+class Discovered(Event, frozen=True):
     """A lookup of the swarm's candidate members has finished. It may have found none."""
 
     peers: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Tick:
+class Tick(Event, frozen=True):
     """The timer set for `Member.wake_at` fired."""
 
 
-@dataclass(frozen=True, slots=True)
-class Planned:
+class Planned(Event, frozen=True):
     """Response to `RequestPlan`."""
 
     step: int
     ranges: Mapping[str, Ranges]
 
 
-@dataclass(frozen=True, slots=True)
-class Contributed:
+class Contributed(Event, frozen=True):
     """Response to `RequestContribution`; `measured` is the quantized and hashed vector.
 
     `state_digest` is that of the state from which the workload computed it, and is what the member signs.
@@ -79,16 +76,14 @@ class Contributed:
     state_digest: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Summed:
+class Summed(Event, frozen=True):
     """Response to `Sum`."""
 
     work: "Sum"
     total: Piece
 
 
-@dataclass(frozen=True, slots=True)
-class Applied:
+class Applied(Event, frozen=True):
     """Response to `Apply`, with the new state's digest and the next step's constraints."""
 
     step: int
@@ -96,16 +91,14 @@ class Applied:
     constraints: StepConstraints = UNCONSTRAINED
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotTaken:
+class SnapshotTaken(Event, frozen=True):
     """Response to `RequestSnapshot`: the full state before `step`."""
 
     step: int
     state: Buffer
 
 
-@dataclass(frozen=True, slots=True)
-class Restored:
+class Restored(Event, frozen=True):
     """Response to `Restore`: the workload is at the state before `step`."""
 
     step: int
@@ -113,54 +106,31 @@ class Restored:
     constraints: StepConstraints = UNCONSTRAINED
 
 
-@dataclass(frozen=True, slots=True)
-class RestoreFailed:
+class RestoreFailed(Event, frozen=True):
     """The workload failed to restore a state, or was asked to apply a step after such a failure."""
 
 
-@dataclass(frozen=True, slots=True)
-class LeaveRequested:
+class LeaveRequested(Event, frozen=True):
     """The operator asked this member to leave. From now on it only votes, until a view has removed it."""
 
 
-@dataclass(frozen=True, slots=True)
-class CheckpointLoaded:
+class CheckpointLoaded(Event, frozen=True):
     """A previous incarnation's checkpoint was loaded, in the format of `messages.pack_state`."""
 
     payload: Buffer
 
 
-Event = (
-    Received
-    | Malformed
-    | ReceivingEntries
-    | PeerDown
-    | Discovered
-    | Tick
-    | Planned
-    | Contributed
-    | Summed
-    | Applied
-    | SnapshotTaken
-    | Restored
-    | RestoreFailed
-    | LeaveRequested
-    | CheckpointLoaded
-)
-
 # actions
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(Struct, frozen=True):
     """Send a message to a peer, best effort."""
 
     to: str
     message: Message
 
 
-@dataclass(frozen=True, slots=True)
-class RequestPlan:
+class RequestPlan(Struct, frozen=True):
     """Call `Workload.plan`."""
 
     step: int
@@ -168,54 +138,41 @@ class RequestPlan:
     telemetry: Mapping[str, Telemetry]
 
 
-@dataclass(frozen=True, slots=True)
-class RequestContribution:
+class RequestContribution(Struct, frozen=True):
     """Call `Workload.contribute`."""
 
     step: int
     ranges: Ranges
 
 
-@dataclass(frozen=True, slots=True)
-class ResultPosition:
-    """Offset `start` in the `size`-element result of one attempt."""
-
-    height: int
-    view: int
-    attempt: int
-    size: int
-    start: int
-
-
-@dataclass(frozen=True, slots=True)
-class Sum:
+class Sum(Struct, frozen=True):
     """Compute the ordered, weighted sum of `length` elements of each contribution, concurrently with the workload.
 
     Contributions are given as chunks. `spec_id` identifies the `ReduceSpec`.
     """
 
     spec_id: bytes
-    position: ResultPosition
+    height: int
+    attempt: int
     step: int
+    size: int
+    start: int
     length: int
-    contributions: tuple[tuple[Vector, ...], ...]
+    contributions: Sequence[tuple[Vector, ...]]
     weights: tuple[float, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Apply:
+class Apply(Struct, frozen=True):
     """Call `Workload.apply`."""
 
     committed: CommittedStep
 
 
-@dataclass(frozen=True, slots=True)
-class RequestSnapshot:
+class RequestSnapshot(Struct, frozen=True):
     """Call `Workload.state` immediately, even while a contribution is being computed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Restore:
+class Restore(Struct, frozen=True):
     """Call `Workload.restore`."""
 
     step: int

@@ -8,24 +8,17 @@ The request costs nothing, and nobody can check it. Pauses are therefore paid fr
 share so that further identities gain nothing.
 """
 
-from typing import NamedTuple
-
 MIN_PAUSE_BUDGET = 40.0  # seconds
 BUDGET_VECTORS = 12  # the longest pause, in vector transfers; a committee restarts after 20 at the earliest
 REFILL_RATE = 0.1  # seconds of pause for each second of training
 REQUEST_SECONDS = 3.0  # after which a request lapses, unless a heartbeat has renewed it
 
 
-class _Request(NamedTuple):
-    height: int
-    renewed_at: float
-
-
 class FlowControl:
     """The requests for a pause that a member has received, and the time that it has granted."""
 
     def __init__(self) -> None:
-        self._requests: dict[str, _Request] = {}
+        self._requests: dict[str, tuple[int, float]] = {}  # each learner's height, and when it last asked
         self._spent = 0.0
         self._checked_at = 0.0
         self._is_pausing = False
@@ -35,9 +28,9 @@ class FlowControl:
         """Note a heartbeat in which `peer` reports the height of its log."""
         self._drop_lapsed_requests(now)
         if asks_to_pause:
-            self._requests[peer] = _Request(height, now)
+            self._requests[peer] = height, now
         elif peer in self._requests:
-            self._requests[peer] = self._requests[peer]._replace(height=height)
+            self._requests[peer] = height, self._requests[peer][1]
 
     def should_pause(self, height: int, vector_seconds: float, now: float) -> bool:
         """Return whether the next step should wait. Call it again at least once per heartbeat until it says no.
@@ -63,10 +56,10 @@ class FlowControl:
             self._is_exhausted = False
 
         self._drop_lapsed_requests(now)
-        is_wanted = any(request.height < height for request in self._requests.values())
+        is_wanted = any(reached < height for reached, _ in self._requests.values())
         self._is_pausing = is_wanted and not self._is_exhausted
         return self._is_pausing
 
     def _drop_lapsed_requests(self, now: float) -> None:
         oldest = now - REQUEST_SECONDS
-        self._requests = {peer: each for peer, each in self._requests.items() if each.renewed_at >= oldest}
+        self._requests = {peer: (height, at) for peer, (height, at) in self._requests.items() if at >= oldest}

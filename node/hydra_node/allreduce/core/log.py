@@ -9,8 +9,7 @@ import msgspec
 
 from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.commit_proof import CommitProof
-from hydra_node.allreduce.core.keys import SigningKeys
+from hydra_node.allreduce.core.commit_proof import CommitProof, SigningKeys
 from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import (
     EPOCH_VIEWS,
@@ -66,12 +65,7 @@ class Log:
     """
 
     def __init__(
-        self,
-        swarm: bytes,
-        keys: SigningKeys,
-        history_bytes: int,
-        first: Entry,
-        policy: MembershipPolicy,
+        self, swarm: bytes, keys: SigningKeys, history_bytes: int, first: Entry, policy: MembershipPolicy
     ) -> None:
         self._swarm = swarm
         self._keys = keys
@@ -131,7 +125,7 @@ class Log:
 
     def _check_next(self, view: MembershipView) -> None:
         """Raise InvalidRecordError unless `view` succeeds the current view, or starts an epoch with its founder."""
-        if self._policy.allows_takeover() and view.epoch > self.view.epoch:
+        if self._policy.allows_takeover and view.epoch > self.view.epoch:
             if view.number != view.epoch * EPOCH_VIEWS or len(view.members) != 1:
                 raise InvalidRecordError(f"view {view.number} cannot start an epoch", expected="one founder")
         elif view.number != self.view.number + 1:
@@ -215,12 +209,7 @@ class Log:
 
     @classmethod
     def from_proof(
-        cls,
-        swarm: bytes,
-        keys: SigningKeys,
-        history_bytes: int,
-        proof: Iterable[Entry],
-        policy: MembershipPolicy,
+        cls, swarm: bytes, keys: SigningKeys, history_bytes: int, proof: Iterable[Entry], policy: MembershipPolicy
     ) -> "Log":
         """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCommitProofError."""
         entries = iter(proof)

@@ -1,19 +1,184 @@
 """How a peer gets its first view: by founding a swarm, by being told of one, or by recovering a lost quorum."""
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core import record as records
+from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
+from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import MemberRole
-from hydra_node.allreduce.core.log import Entry, Log
-from hydra_node.allreduce.core.record import ViewRecord
+from hydra_node.allreduce.core.log import Entry, Log, is_genesis
+from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Hello, Welcome
+from hydra_node.allreduce.core.record import GENESIS_VIEW, ViewRecord
 from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
-from hydra_node.allreduce.membership.bootstrap import Bootstrap
-from hydra_node.allreduce.membership.quorum_recovery import QuorumRecovery
+from hydra_node.allreduce.replication.quorum_recovery import QuorumRecovery
 from hydra_node.allreduce.replication.replica import Replica
 from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
+
+
+ANSWER_TIMEOUTS = 6
+"""How long a discovered peer that is reachable but silent delays a proposal, in multiples of `failure_timeout`."""
+TURN_TIMEOUTS = 4
+"""Length of a roster member's turn to propose, in multiples of `failure_timeout`."""
+
+
+class Bootstrap:
+    """Exchanges `Hello` with discovered peers; `entry` is set once the genesis view is committed."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._me = context.me
+        self._options = context.options
+        self._policy = context.policy
+        self._last_seen: dict[str, tuple[int, float]] = {}
+        self._awaited: dict[str, float] = {}  # when each peer that has not answered yet was discovered
+        self._looked_up = False
+        self._proposed: ViewRecord | None = None
+        self._proposed_at = 0.0
+        self._votes: dict[str, bytes] = {}
+        self._attempt = 0
+        self._quorum_since: float | None = None
+        self._signed_for: str | None = None
+        self._signed_at = 0.0
+        self._signed_digest = b""
+        self._abandoned: set[bytes] = set()
+        self.entry: Entry | None = None
+
+    def make_hello(self) -> Hello:
+        return Hello(incarnation=self._context.incarnation)
+
+    def on_discovered(self, peers: Sequence[str], now: float) -> None:
+        """Greet the new peers that a lookup has found, which may be none."""
+        if self._policy.lets_anyone_found or not self._looked_up:
+            # Strangers could otherwise hold up a roster for good, by announcing themselves one after another.
+            self._awaited |= dict.fromkeys(peers, now)
+        self._looked_up = True
+        self._context.send(peers, self.make_hello())
+
+    def on_hello(self, sender: str, message: Hello, now: float) -> None:
+        """Record a live peer and respond if its incarnation is new."""
+        known = self._last_seen.get(sender)
+        self._last_seen[sender] = (message.incarnation, now)
+        self._awaited.pop(sender, None)
+        if known is None or known[0] != message.incarnation:
+            self._context.send((sender,), self.make_hello())
+        self._propose(now)
+
+    def on_peer_down(self, peer: str) -> None:
+        self._last_seen.pop(peer, None)
+        self._awaited.pop(peer, None)
+        # A roster's proposal stands, or a member could reconnect again and again until its own turn came.
+        needs_all = not self._policy.founds_by_majority
+        if needs_all and self._proposed is not None and peer in self._proposed.next.members:
+            self._proposed = None
+        if self._signed_for == peer:
+            self._signed_for = None
+
+    def on_genesis(self, sender: str, message: Genesis, now: float) -> None:
+        """Sign a genesis view that includes this member, unless it recently signed for another proposer."""
+        record = message.record
+        if not isinstance(record, ViewRecord) or record.swarm != self._context.swarm or record.view != GENESIS_VIEW:
+            return
+        busy = self._signed_for_other(sender, now)
+        records.check_well_formed(record)
+        view = record.next
+        if busy or view.leader != sender or view.incarnation(self._me) != self._context.incarnation:
+            return
+        if not is_genesis(record, self._context.swarm, self._policy):
+            return
+        if self._policy.founds_by_majority and not self._may_found(now):
+            return
+        if not self._policy.may_propose_genesis(sender, {self._me, sender, *self._last_seen}, self._turn(now)):
+            return
+        self._context.send((sender,), GenesisVote(digest=records.digest(record), signature=self._sign(record, now)))
+
+    def _sign(self, record: ViewRecord, now: float) -> bytes:
+        self._signed_for = record.next.leader
+        self._signed_at = now
+        self._signed_digest = records.digest(record)
+        return self._context.keys.sign(founding_ballot(record))
+
+    def on_vote(self, sender: str, message: GenesisVote) -> None:
+        """Collect a signature, and announce the genesis entry once all members have signed."""
+        record = self._proposed
+        if record is None or message.digest != records.digest(record) or sender not in record.next.members:
+            return
+        if self._context.keys.verify(sender, founding_ballot(record), message.signature):
+            self._votes[sender] = message.signature
+        self._complete(record)
+
+    def abandon(self, genesis: bytes) -> None:
+        """Start over after discarding the log, and with it the votes, that began with this digest."""
+        self._abandoned.add(genesis)
+        self.entry = None
+
+    def has_abandoned(self, record: ViewRecord) -> bool:
+        """Return whether this incarnation is in `record` but has since left it or signed a different genesis view."""
+        digest = records.digest(record)
+        named = record.next.incarnation(self._me) == self._context.incarnation
+        return named and (digest != self._signed_digest or digest in self._abandoned)
+
+    def on_heartbeat(self, discovered: Iterable[str], now: float) -> None:
+        """Expire silent peers and retransmit `Hello` and any pending proposal."""
+        self._context.send(tuple(discovered), self.make_hello())
+        stale = now - self._options.failure_timeout
+        self._last_seen = {peer: known for peer, known in self._last_seen.items() if known[1] >= stale}
+        if self._proposed is not None and self._proposed_at < stale:
+            self._complete(self._proposed, majority=self._policy.founds_by_majority)
+            self._proposed = None
+        if self._proposed is not None:
+            self._context.send(self._context.others(self._proposed.next.members), Genesis(record=self._proposed))
+        self._propose(now)
+
+    def _propose(self, now: float) -> None:
+        if self._proposed is not None or self.entry is not None or self._signed_for_other(self._me, now):
+            return
+        present = {self._me: self._context.incarnation} | {peer: known[0] for peer, known in self._last_seen.items()}
+        # The turns begin even while this peer awaits an answer. Otherwise the second on a roster could ignore the
+        # first, whose turn would then begin only when the others consider it over.
+        chosen = self._choose_founders(set(present), now)
+        if not chosen or chosen[0] != self._me or not self._may_found(now):
+            return
+        incarnations = tuple(present.get(peer, 0) for peer in chosen)
+        record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, self._policy.first_step)
+        self._attempt += 1
+        self._proposed = record
+        self._proposed_at = now
+        self._votes = {self._me: self._sign(record, now)}
+        self._context.send(self._context.others(record.next.members), Genesis(record=record))
+        self._complete(record)
+
+    def _may_found(self, now: float) -> bool:
+        """Return whether this peer has the first state, and has given everyone time to tell it of a running swarm."""
+        since = now - ANSWER_TIMEOUTS * self._options.failure_timeout
+        silent = {peer for peer, found in self._awaited.items() if found > since}
+        return self._context.synced and self._looked_up and not silent
+
+    def _choose_founders(self, present: set[str], now: float) -> tuple[str, ...]:
+        """Return the view to propose, beginning with its proposer, or nothing while too many peers are absent."""
+        if not self._policy.are_enough_to_found(present, self._options.min_members):
+            return ()
+        if self._quorum_since is None:
+            self._quorum_since = now
+        return self._policy.choose_founders(present, self._options.min_members, self._turn(now))
+
+    def _turn(self, now: float) -> int:
+        if self._quorum_since is None:
+            return 0
+        return int((now - self._quorum_since) / (TURN_TIMEOUTS * self._options.failure_timeout))
+
+    def _signed_for_other(self, proposer: str, now: float) -> bool:
+        return self._signed_for not in {None, proposer} and now < self._signed_at + self._options.failure_timeout
+
+    def _complete(self, record: ViewRecord, *, majority: bool = False) -> None:
+        if len(self._votes) < (record.next.majority if majority else len(record.next.members)):
+            return
+        proof = CommitProof(records.digest(record), 0, GENESIS_VIEW, record.attempt, dict(self._votes))
+        self.entry = Entry(record, proof)
+        self._context.send(self._context.others(record.next.members), Welcome(entry=self.entry))
 
 
 class Formation:

@@ -73,7 +73,7 @@ class Heartbeats:
             proposer.on_heartbeat()
         if self._replica.is_leaving:
             context.send(local_log.view.members, msg.Leave())
-        seeks_new_epoch = context.policy.allows_takeover() and self._beats % PROBE_HEARTBEATS == 0
+        seeks_new_epoch = context.policy.allows_takeover and self._beats % PROBE_HEARTBEATS == 0
         if (self._idle_beats >= IDLE_HEARTBEATS or seeks_new_epoch) and self._watches_everyone(proposer.slot):
             context.send(sorted(context.discovered - set(local_log.view.members)), self._replica.status(local_log))
 
@@ -81,7 +81,7 @@ class Heartbeats:
         context = self._context
         status = self._replica.status(local_log)
         self._catch_up.learner.on_heartbeat(local_log, status, now)
-        if self._idle_beats >= IDLE_HEARTBEATS and context.synced and context.policy.allows_takeover():
+        if self._idle_beats >= IDLE_HEARTBEATS and context.synced and context.policy.allows_takeover:
             # Quorum recovery needs to hear from everyone.
             context.send(sorted(context.discovered | set(self._replica.peers)), status)
 
@@ -127,12 +127,12 @@ class Heartbeats:
             self._replica.saw_active_member(now)
         if status.genesis != local_log.genesis:
             self._formation.on_rival_genesis(status, local_log)
-            if self._context.policy.founds_by_majority() and status.height == 1 < local_log.height:
+            if self._context.policy.founds_by_majority and status.height == 1 < local_log.height:
                 self._answer(sender, local_log)  # so that it yields
             return
         self._formation.recovery.observe(sender, status, now)
         if status.view // EPOCH_VIEWS != local_log.view.epoch:
-            if self._context.policy.allows_takeover():
+            if self._context.policy.allows_takeover:
                 self._on_other_epoch(sender, status, local_log, now)
             return
         self._observe(sender, status, local_log, now)

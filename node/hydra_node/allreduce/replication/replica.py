@@ -6,9 +6,8 @@ from dataclasses import replace
 
 import msgspec
 
-from hydra_node.allreduce.consensus.early_messages import EarlyMessages
 from hydra_node.allreduce.consensus.proposer import Proposer
-from hydra_node.allreduce.consensus.slot import Slot
+from hydra_node.allreduce.consensus.slot import EarlyMessages, Slot
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
@@ -16,9 +15,9 @@ from hydra_node.allreduce.core.events import MemberRole
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import STAND_IN_VIEW, StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
-from hydra_node.allreduce.membership.failure_detector import FailureDetector
-from hydra_node.allreduce.recovery.state_transfer import Donor, StateTransfer
 from hydra_node.allreduce.reduction import sign_contribution
+from hydra_node.allreduce.replication.failure_detector import FailureDetector
+from hydra_node.allreduce.replication.state_transfer import Donor, StateTransfer
 from hydra_node.batching.telemetry import MAX_SECONDS
 from hydra_node.errors import HydraError
 

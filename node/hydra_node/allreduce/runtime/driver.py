@@ -20,9 +20,9 @@ import numpy as np
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
+from hydra_node.allreduce.core.commit_proof import IdentityKeys
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import MemberRole, ResultPosition, Sum
-from hydra_node.allreduce.core.keys import IdentityKeys
+from hydra_node.allreduce.core.events import MemberRole, Sum
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import MembershipView, Ranges
@@ -56,52 +56,16 @@ from hydra_node.system.logs import bind_context
 log = logging.getLogger(__name__)
 
 
-MAX_ATTEMPTS = 2
-"""Number of attempts whose buffers are tracked; older buffers live on while referenced."""
-
-
-class ResultBuffer:
-    """Thread-safe allocator of one `size`-element buffer per attempt, so that the parts need no concatenation.
-
-    Each range is handed out once, so hashed data is never overwritten. Overlapping or untracked requests get separate
-    memory, which is copied when the result is assembled.
-    """
-
-    def __init__(self) -> None:
-        self.size = 0
-        self._lock = threading.Lock()
-        self._buffers: dict[tuple[int, int, int], tuple[Vector, list[tuple[int, int]]]] = {}
-
-    def take(self, position: ResultPosition, length: int) -> Vector:
-        """Return memory for `length` elements at `position`."""
-        stop = position.start + length
-        if position.size != self.size or stop > self.size:
-            return np.empty(length, DTYPE)
-        key = (position.height, position.view, position.attempt)
-        with self._lock:
-            if not self._buffers or key > max(self._buffers):
-                # Evict first, so that the allocator can reuse the memory.
-                for old in sorted(self._buffers)[: 1 - MAX_ATTEMPTS]:
-                    del self._buffers[old]
-                self._buffers[key] = (np.empty(self.size, DTYPE), [])
-            buffer, taken = self._buffers.get(key, (None, []))
-            if buffer is None or any(position.start < end and begin < stop for begin, end in taken):
-                return np.empty(length, DTYPE)
-            taken.append((position.start, stop))
-            region: Vector = buffer[position.start : stop]
-            return region
-
-
-def reduce_shard(work: Sum, out: Vector, codec: Codec) -> Piece:
-    """Write the weighted sum to `out` and quantize it. Bit-identical on every machine."""
-    chunk_length = vectors.chunk_length(work.position.size)
+def reduce_shard(work: Sum, codec: Codec) -> Piece:
+    """Compute the weighted sum and quantize it. Bit-identical on every machine."""
+    chunk_length = vectors.chunk_length(work.size)
 
     def fill(chunk: Vector, at: int) -> None:
         parts = [chunks[at // chunk_length] for chunks in work.contributions]
         vectors.sum_into(chunk, parts, work.weights)
-        codec.round(chunk, (rounding_key(work.step), work.position.start + at))
+        codec.round(chunk, (rounding_key(work.step), work.start + at))
 
-    return measure(out, work.position.size, fill)
+    return measure(np.empty(work.length, DTYPE), work.size, fill)
 
 
 MIN_DISCOVERY_SECONDS = 0.25
@@ -177,13 +141,11 @@ class Collective:
         self._send_queue: SendQueue | None = None
         self._fetch = fetch
         self._work: asyncio.Queue[ev.Action] = asyncio.Queue()
-        self._results = ResultBuffer()
         self._codec = CODECS[self._options.codec]
         self._state_lock = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = float("inf")
         self._changed = asyncio.Event()
         self._leaving = asyncio.Event()
         self._role = MemberRole.FORMING
@@ -257,7 +219,7 @@ class Collective:
             CollectiveError: If the swarm has a roster and the initial state has no `state_digest`.
         """
         context = self._context
-        if has_state and not state_digest and not context.policy.accepts_unknown_state():
+        if has_state and not state_digest and not context.policy.accepts_unknown_state:
             raise CollectiveError("the initial state has no digest", remedy="pass state_digest or has_state=False")
         context.until = until_step
         context.is_banned = eject
@@ -329,14 +291,13 @@ class Collective:
 
     def _set_timer(self, at: float) -> None:
         if self._timer is not None:
-            if at == self._timer_at and not self._timer.cancelled():
+            if at == self._timer.when():
                 return
             self._timer.cancel()
-        self._timer_at = at
         self._timer = asyncio.get_running_loop().call_at(at, self._tick)
 
     def _tick(self) -> None:
-        self._timer_at = float("inf")
+        self._timer = None
         self._feed(ev.Tick())
 
     async def _until_done(self, until_step: int) -> None:
@@ -399,12 +360,7 @@ class Collective:
             if 0 < size < message.size:
                 raise MalformedMessageError(f"a vector has {message.size} elements", expected=f"at most {size}")
             length = count_packed(payload.size - used, message.start, message.size, self._codec)
-            if isinstance(message, msg.Part):
-                position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
-                values = self._results.take(position, length)
-            else:
-                values = np.empty(length, DTYPE)
-            measured = measure(values, message.size, make_unpacker(payload.read_into, self._codec))
+            measured = measure(np.empty(length, DTYPE), message.size, make_unpacker(payload.read_into, self._codec))
             message = msgspec.structs.replace(message, payload=measured)
         elif isinstance(message, msg.BytesMessage):
             if isinstance(message, msg.Committed):
@@ -418,17 +374,12 @@ class Collective:
             handled.wait(self._options.failure_timeout)
 
     async def _reduce_shard(self, work: ev.Sum) -> None:
-        values = self._results.take(work.position, work.length)
-        total = await asyncio.to_thread(reduce_shard, work, values, self._codec)
+        total = await asyncio.to_thread(reduce_shard, work, self._codec)
         self._feed(ev.Summed(work, total))
 
     def _disconnected(self, peer: PeerId) -> None:
-        def notify() -> None:
-            # A connection that was merely replaced is registered again by now.
-            if peer not in self._node.peers:
-                self._feed(ev.PeerDown(peer))
-
-        asyncio.get_running_loop().call_soon(notify)
+        # A connection that was merely replaced is registered again by the time of this call.
+        asyncio.get_running_loop().call_soon(self._unreachable, peer)
 
     def _unreachable(self, peer: PeerId) -> None:
         if peer not in self._node.peers:
@@ -499,7 +450,6 @@ class Collective:
                     return ev.Tick()
                 vector = contribution.vector
                 key = rounding_key(step, ranges)
-                self._results.size = len(vector)
                 measured = await asyncio.to_thread(lambda: measure(quantize(vector, self._codec, key), len(vector)))
                 return ev.Contributed(step, ranges, contribution, measured, self._state_digest)
             case ev.Apply() if not self._has_state:
@@ -527,7 +477,7 @@ class StatusLog:
     def role_changed(self, member: Member) -> None:
         if member.role is MemberRole.WAITING and not self._stalled and not member.done:
             self._stalled = True
-            hint = "; if they are gone for good, see Swarm.take_over" if member.context.policy.allows_takeover() else ""
+            hint = "; if they are gone for good, see Swarm.take_over" if member.context.policy.allows_takeover else ""
             log.warning("quorum lost: training is paused; missing: %s%s", ", ".join(member.missing), hint)
         elif member.role is MemberRole.MEMBER and self._stalled:
             self._stalled = False

@@ -11,15 +11,14 @@ that the protocol handles only digests and norms.
 import io
 import math
 from collections.abc import Callable, Iterator, Sequence
-from itertools import pairwise
-from typing import Literal, NamedTuple, Protocol
+from typing import Literal, NamedTuple
 
 import numpy as np
 from blake3 import blake3
 
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, raw
+from hydra_node.allreduce.tensor.vectors import DTYPE, Vector
 
 
 class Piece:
@@ -74,23 +73,6 @@ def measure(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *, n
     return Piece(values, chunk, tuple(digests), tuple(squares))
 
 
-def join(pieces: Sequence[Piece]) -> Vector:
-    """Concatenate consecutive pieces; zero-copy if they are contiguous in one buffer."""
-    parts = [piece.values for piece in pieces if len(piece)]
-    base = parts[0].base if parts else None
-    together = isinstance(base, np.ndarray) and all(part.base is base for part in parts)
-    if not together or any(_address(one) + one.nbytes != _address(two) for one, two in pairwise(parts)):
-        return np.concatenate(parts) if parts else EMPTY_PIECE.values
-    assert isinstance(base, np.ndarray)
-    start = (_address(parts[0]) - _address(base)) // DTYPE.itemsize
-    whole: Vector = base[start : start + sum(map(len, parts))]
-    return whole
-
-
-def _address(vector: Vector) -> int:
-    return int(vector.__array_interface__["data"][0])
-
-
 BLOCK = 128
 """Number of elements that share a scale."""
 _SCALE = np.dtype("<u2")  # bfloat16, so that its product with a level is exact in float32
@@ -100,32 +82,6 @@ Seed = tuple[int, int]
 """The vector's `rounding_key`, and the chunk's offset in the vector."""
 
 
-class Codec(Protocol):
-    """Quantizer and wire format, applied to one chunk of a vector at a time. Chunks are float32 of shape `(n,)`."""
-
-    max_growth: float
-    """The largest factor by which `round` can increase an L2 norm."""
-
-    def round(self, chunk: Vector, seed: Seed) -> None:
-        """Quantize a chunk in place, identically on every machine. Non-finite values stay non-finite."""
-
-    def pack(self, chunk: Vector) -> memoryview:
-        """Serialize a quantized chunk losslessly, as `size(n)` bytes."""
-
-    def unpack(self, data: memoryview, out: Vector) -> None:
-        """Deserialize `size(n)` bytes into `out`.
-
-        Raises:
-            MalformedMessageError: `data` is not the output of `pack` for any quantized chunk.
-        """
-
-    def size(self, count: int) -> int:
-        """Return the packed size of `count` elements, in bytes."""
-
-    def count(self, size: int) -> int:
-        """Return the most elements that fit into `size` packed bytes."""
-
-
 class Fp32:
     """Uncompressed float32."""
 
@@ -133,12 +89,6 @@ class Fp32:
 
     def round(self, chunk: Vector, seed: Seed) -> None:
         """Do nothing: every value is representable."""
-
-    def pack(self, chunk: Vector) -> memoryview:
-        return raw(chunk)
-
-    def unpack(self, data: memoryview, out: Vector) -> None:
-        raw(out)[:] = data
 
     def size(self, count: int) -> int:
         return DTYPE.itemsize * count
@@ -228,6 +178,8 @@ def _dequantize(levels: Vector, scales: Vector) -> Vector:
     levels[np.isnan(scales[:, 0])] = np.nan  # IEEE 754 leaves the bits of a computed NaN to the processor
     return levels.reshape(-1)
 
+
+Codec = Fp32 | Blockwise
 
 CODECS: dict[str, Codec] = {"fp32": Fp32(), "int8": Blockwise(8), "int4": Blockwise(4)}
 

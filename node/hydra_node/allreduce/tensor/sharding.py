@@ -7,7 +7,7 @@ that are inversely proportional to the paces let all owners finish together.
 import math
 import statistics
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from typing import NamedTuple
 
 MAX_OWNERS = 32
 """Bounds the number of peers with which a member exchanges vectors."""
@@ -25,8 +25,7 @@ PENALTY_DECAY = 0.9
 """The factor by which a penalty shrinks per step. After the largest penalty, a member owns no shard for 17 steps."""
 
 
-@dataclass(frozen=True, slots=True)
-class ShardAssignment:
+class ShardAssignment(NamedTuple):
     """Shard `owners`, their relative `shares`, and the expected `seconds` of the all-gather (0 if unknown)."""
 
     owners: tuple[str, ...]

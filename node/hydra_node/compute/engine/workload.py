@@ -133,8 +133,8 @@ class TrainingWorkload:
         self.on_applied: Callable[[CommittedStep, TrainState], None] = lambda _committed, _state: None
         self._loss: float | None = None  # of this step's local batch, once it has been computed
         self._timing: ComputeTiming | None = None
-        self._contributed_at = self._applied_at = time.perf_counter()
-        self._wait_seconds = self._apply_seconds = self._overhead_seconds = self._fetch_seconds = 0.0
+        self._applied_at = time.perf_counter()
+        self._apply_seconds = self._overhead_seconds = self._fetch_seconds = 0.0
         self._state_lock = threading.Lock()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="training")
 
@@ -190,8 +190,7 @@ class TrainingWorkload:
             self._loss = computed.loss
             self._timing = timing
 
-        self._contributed_at = time.perf_counter()
-        telemetry = self._telemetry(ranges, self._contributed_at - started)
+        telemetry = self._telemetry(ranges, time.perf_counter() - started)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
     def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
@@ -210,12 +209,10 @@ class TrainingWorkload:
         A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart.
         """
         if not length(ranges):
-            return Telemetry(0, 0.0, self._wait_seconds, self._apply_seconds + spent)
+            return Telemetry(0, 0.0, overhead_seconds=self._apply_seconds + spent)
         overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2)
         work = self._planner.work(ranges)
-        return Telemetry(
-            work, spent - overhead, self._wait_seconds, self._apply_seconds + self._fetch_seconds + overhead
-        )
+        return Telemetry(work, spent - overhead, overhead_seconds=self._apply_seconds + self._fetch_seconds + overhead)
 
     async def apply(self, committed: CommittedStep) -> bytes:
         """Apply a committed step, and return the new state digest."""
@@ -232,7 +229,6 @@ class TrainingWorkload:
         digest = await self._in_thread(lambda: self._apply(committed))
         now = time.perf_counter()
         self._apply_seconds = now - started
-        self._wait_seconds = now - self._contributed_at
         if self._loss is not None and self._me not in committed.record.contributors:
             self.omitted += length(committed.record.ranges.get(self._me, ()))
         self._observer(self._report(committed, digest, now - self._applied_at))

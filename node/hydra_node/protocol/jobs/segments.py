@@ -9,7 +9,7 @@ from typing import Annotated, Any, Self, TypeVar
 import msgspec
 
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.keys import DOMAIN
+from hydra_node.allreduce.core.commit_proof import DOMAIN
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.reduction import unsigned_shards

@@ -35,10 +35,9 @@ from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples, fetch_segment
 from hydra_node.protocol.settlements import AccusationVerdict, InvalidSettlementError, TrainerStatement
-from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
+from hydra_node.roles.trainer.selection import JOB_FAULTS, ChosenJob, DroppedJobs, JobFinder
 from hydra_node.roles.trainer.session import GaveUp, TrainingSession
 from hydra_node.runner import disk
 from hydra_node.system.allocator import release_freed_memory

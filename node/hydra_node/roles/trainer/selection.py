@@ -1,12 +1,14 @@
 """Choose a job, and check it before staking, so that nothing is locked for a job that this machine cannot run."""
 
 import asyncio
+import logging
 import math
 import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property
+from pathlib import Path
 from typing import NamedTuple
 
 from rich.filesize import decimal
@@ -18,36 +20,83 @@ from hydra_node.chain.contracts.lifecycle import job_state, training_terms
 from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import State
+from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.inputs import input_bytes
 from hydra_node.compute.spec import TrainingSpec, describe_model
+from hydra_node.datasets.errors import INVALID_DATA
+from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.events import Listener, Notice, Topic
-from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import certification_timing, registration
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
-from hydra_node.protocol.jobs.job_files import StoredJob, load_spec
+from hydra_node.protocol.jobs.job_files import StoredJob, load_spec, pin_inputs, pin_program
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
-from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
-from hydra_node.roles.trainer.inputs import on_demand_bytes, pin_for_start
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, RETRY_SECONDS, TICK_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.spreading import FULL_JOB_PATIENCE, SeatSearch
 from hydra_node.runner import disk
-from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
 from hydra_node.session.recovery import Recovery, cause_of, is_disk_full
+from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
 
+MAX_PINNED_BYTES = 16 * 10**6
+"""The largest dataset that is downloaded in advance. The first few batches would touch most of its shards anyway."""
 MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
 MAX_UNATTENDED_DAYS = 14  # the longest that a job which a trainer chose by itself may hold its stake
 _BEST_SPEED = 1e12  # in samples/s; a job that is not worthwhile at this speed is refused before the speed is known
+
+
+JOB_FAULTS = (RunawayJobError, InvalidSamplesError, *INVALID_DATA, *INVALID_CONTENT)
+"""The errors for which a job is dropped. They follow from its files, so trying again would not help."""
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class DroppedJobs:
+    """One file for each dropped job, below the trainer's `folder`. All methods block.
+
+    Every network counts its jobs from 1, so the files are kept apart by the network of `client`.
+    """
+
+    folder: Path
+    client: ChainClient
+
+    def add(self, job_id: int, reason: str) -> None:
+        """Remember a job. A full disk must not keep the trainer from its pay, so it only causes a warning."""
+        path = self._path(job_id)
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with atomic_write(path) as file:
+                file.write(reason.encode())
+        except OSError as error:
+            _log.warning("cannot note that job %d was dropped: %s", job_id, error)
+
+    def reason(self, job_id: int) -> str:
+        """Return why a job was dropped, or an empty string if it was not."""
+        path = self._path(job_id)
+        return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
+
+    def discard(self, job_id: int) -> None:
+        """Give a job another chance."""
+        filesystem.remove(self._path(job_id))
+
+    def _path(self, job_id: int) -> Path:
+        network = f"{self.client.deployment.chain_id}-{self.client.escrow.address}"
+        return self.folder / "dropped" / network / str(job_id)
 
 
 class ChosenJob(NamedTuple):
@@ -290,7 +339,8 @@ class JobFinder:
         spec = job.spec
         tag = f"training/{job_id}"
         await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
-        await asyncio.to_thread(pin_for_start, self.host.ipfs, spec, tag)
+        is_on_demand = await asyncio.to_thread(on_demand_bytes, self.host.ipfs, spec)
+        await asyncio.to_thread(pin_program if is_on_demand else pin_inputs, self.host.ipfs, spec, tag)
         speed = await asyncio.to_thread(self._check_and_measure, job, sandbox)
         release_freed_memory()
         if is_new:
@@ -327,6 +377,12 @@ class JobFinder:
         model, samples = sandbox.open(self.host.ipfs, job.spec, worker)  # which runs the self-test of the device
         check_first_gradient(model, samples, job.spec.first_gradient)
         return profiler.measure(model, samples, worker.cpu_limit)
+
+
+def on_demand_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
+    """Return the size of a job's dataset if trainers fetch the dataset on demand, and else 0. Blocking."""
+    size = open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes
+    return size if size > MAX_PINNED_BYTES else 0
 
 
 def _training_jobs(client: ChainClient, state: State) -> list[int]:

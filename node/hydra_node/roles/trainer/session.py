@@ -24,15 +24,20 @@ from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.data.sampler_state import Ranges
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
+from hydra_node.compute.inputs import with_links
 from hydra_node.compute.spec import TrainingSpec, vector_format
+from hydra_node.datasets.sharded import open_dataset
 from hydra_node.events import Notice, Step, Topic
-from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.fetching import DagBudget
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import certification_timing
 from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS, CertifiedHead
-from hydra_node.protocol.jobs.job_files import swarm_id
-from hydra_node.roles.trainer.inputs import download_rest, has_pinned_dataset
+from hydra_node.protocol.jobs.job_files import StoredJob, pin_inputs, swarm_id
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
@@ -44,6 +49,8 @@ LEAVE_SECONDS = 5.0  # how long a trainer waits for the swarm to remove it; afte
 HANDOVER_SECONDS = 60.0  # how long the swarm's last member waits for a certificate, in addition to the transfer
 OMITTED_FRACTION = 0.1  # the share of a trainer's credited samples that a swarm may omit, beyond one segment
 PAUSE_SECONDS = 300.0  # after which a trainer that was left out tries again; it doubles each time
+_MIN_PASSES = 1.5
+_BUDGET_POLL_SECONDS = 0.5
 
 _log = logging.getLogger(__name__)
 
@@ -441,11 +448,41 @@ class TrainingSession:
     def _observe(self, step: StepReport) -> None:
         report = self._monitor.report
         self.credited = step.credited
-        fields: dict[str, Any] = step_metrics(step) | {"launch": self._part.head.launch}
-        report(Step("", **fields))
+        report(Step("", launch=self._part.head.launch, **step_metrics(step)))
         if step.step + 1 == self._spec.steps:
             text = f"job {self._job.job_id}: trained {pluralize(self._spec.steps, 'step')}"
             report(Notice(text, Topic.TRAINED, details={"digest": step.digest.hex()}))
+
+
+def has_pinned_dataset(store: BlockStore, job: StoredJob) -> bool:
+    """Return whether a trainer has downloaded a job's whole dataset, so that no step needs to fetch samples."""
+    return tags.exists(store, f"training/{job.job_id}/dataset", Cid.parse(job.spec.dataset))
+
+
+async def download_rest(host: Host, job: StoredJob) -> None:
+    """Download and pin a job's dataset, unless the job takes less than one and a half passes over the dataset.
+
+    Downloaders serve each other, so the sponsor need not send a copy to each. A failure is only logged, because each
+    step fetches the samples that it still lacks, and reports what is wrong with those.
+    """
+    spec = job.spec
+    try:
+        dataset = await asyncio.to_thread(open_dataset, host.ipfs, Cid.parse(spec.dataset))
+        if spec.steps * spec.global_batch < _MIN_PASSES * len(dataset):
+            return
+        # Pinning would download too, but in a thread that a pause could not cancel.
+        budget = DagBudget(host.store, with_links(dataset.nbytes))
+        await race(host.reader.fetch_dag(dataset.cid, budget), _enforce(budget))
+        await asyncio.to_thread(pin_inputs, host.ipfs, spec, f"training/{job.job_id}")
+    except StorageError as error:
+        _log.warning("the download of the job's samples has stopped, so each step fetches its own: %s", error)
+
+
+async def _enforce(budget: DagBudget) -> None:
+    """Raise TooLargeError once a download exceeds its budget, which the download checks only between large batches."""
+    while True:
+        await asyncio.sleep(_BUDGET_POLL_SECONDS)
+        await asyncio.to_thread(budget.count_arrivals)
 
 
 def _pack(proof: list[Entry], state: TrainState) -> bytearray:

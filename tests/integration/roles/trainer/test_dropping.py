@@ -16,7 +16,6 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import unallocated_stake
 from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.runner import allowance
 from hydra_node.runner.sandbox import JobSandbox
 from tests.attacks.accounts import close_accounts
 from tests.support import sandbox as hostile
@@ -46,7 +45,7 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> Opened:
         return model, samples
 
     monkeypatch.setattr(JobSandbox, "open", recording)
-    monkeypatch.setattr(allowance, "RESERVE_SECONDS", 1.0)
+    monkeypatch.setattr("hydra_node.runner.sandbox.RESERVE_SECONDS", 1.0)
     return seen
 
 

@@ -19,7 +19,7 @@ from hydra_node.p2p.exchange import blocks
 from hydra_node.p2p.host import KEY_FILE, Host
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.roles.trainer.inputs import has_pinned_dataset
+from hydra_node.roles.trainer.session import has_pinned_dataset
 from tests.attacks.accounts import close_accounts
 from tests.support.validator.audited_job import RATE, AuditedJob, Seat, audited_job
 from tests.support.validator.validators import World, running_world

@@ -6,8 +6,7 @@ import pytest
 
 from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.commit_proof import CommitProof
-from hydra_node.allreduce.core.keys import IdentityKeys
+from hydra_node.allreduce.core.commit_proof import CommitProof, IdentityKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import MembershipView, Record, StepRecord, ViewRecord

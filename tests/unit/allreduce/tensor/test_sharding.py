@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from hydra_node.allreduce.core.context import Upload
 from hydra_node.allreduce.core.record import are_valid_owners
-from hydra_node.allreduce.core.upload import Upload
 from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, LinkSpeeds, ShardAssignment
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from hydra_node.allreduce.options import CLIP_SLACK
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import join, measure
+from hydra_node.allreduce.tensor.codec import measure
 from tests.support.allreduce.mean import weighted_mean
 
 
@@ -42,15 +42,6 @@ def test_pieces_are_hashed_once_for_all_owners() -> None:
         own, again = whole.part(start, stop), measure(vector[start:stop], len(vector))
         assert (own.digests, own.norms, own.chunk) == (again.digests, again.norms, again.chunk)
         assert sum(own.norms) == pytest.approx(float(np.square(vector[start:stop].astype(float)).sum()), rel=1e-5)
-
-
-def test_contiguous_pieces_are_joined_without_a_copy() -> None:
-    buffer = np.arange(5000, dtype="<f4")
-    pieces = [measure(buffer[at : at + 1024], 4096) for at in range(0, 4096, 1024)]
-    whole = join(pieces)
-    assert np.shares_memory(whole, buffer) and np.array_equal(whole, buffer[:4096])
-    pieces[2] = measure(pieces[2].values.copy(), 4096)
-    assert np.array_equal(join(pieces), buffer[:4096]) and not np.shares_memory(join(pieces), buffer)
 
 
 @given(st.lists(st.integers(0, 3), min_size=2, max_size=9), st.integers(0, 2**32), st.data())

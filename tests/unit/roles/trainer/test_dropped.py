@@ -3,7 +3,7 @@
 from pathlib import Path
 from unittest.mock import MagicMock
 
-from hydra_node.roles.trainer.dropped import DroppedJobs
+from hydra_node.roles.trainer.selection import DroppedJobs
 
 
 def test_a_job_of_the_same_number_on_another_network_is_not_dropped(tmp_path: Path) -> None:

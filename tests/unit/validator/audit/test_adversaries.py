@@ -52,7 +52,7 @@ class OffGridSlot(Slot):
     """Signs sums that the codec cannot represent, so that nobody could store the result."""
 
     def summed(self, work: Sum, total: Piece) -> None:
-        super().summed(work, measure(total.values + np.float32(1e-6), work.position.size, norms=False))
+        super().summed(work, measure(total.values + np.float32(1e-6), work.size, norms=False))
 
 
 class OffGridOwner(VirtualTimeAdversary):

@@ -41,8 +41,7 @@ from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, choose_step, store_kept
 from hydra_node.runner.checkpoints import KeptCheckpoints
-from hydra_node.runner.local_training import train_alone
-from hydra_node.runner.stoppable import run_stoppable
+from hydra_node.runner.local_training import run_stoppable, train_alone
 from hydra_node.session import config
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session

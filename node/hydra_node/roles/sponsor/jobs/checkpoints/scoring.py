@@ -16,7 +16,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job_files import checkpoint_limit
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
-from hydra_node.runner.stoppable import run_stoppable
+from hydra_node.runner.local_training import run_stoppable
 from hydra_node.system.allocator import release_freed_memory
 
 _SMALL_MODEL_BYTES = 1 << 20  # with torch loaded, looking for its garbage would stop the node for half a second

@@ -10,7 +10,7 @@ import pytest
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.options import CollectiveOptions
-from hydra_node.allreduce.recovery import state_transfer
+from hydra_node.allreduce.replication import state_transfer
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import Simulator
 

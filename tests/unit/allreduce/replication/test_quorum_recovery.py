@@ -7,8 +7,8 @@ import pytest
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core.workload import CommittedStep
-from hydra_node.allreduce.membership.quorum_recovery import MINUTE
 from hydra_node.allreduce.options import CollectiveOptions
+from hydra_node.allreduce.replication.quorum_recovery import MINUTE
 from tests.simulators.allreduce.schedule import Crash, Partition, Schedule
 from tests.simulators.allreduce.simulator import CHECKPOINT_STEPS, Machine, Simulator
 from tests.support.allreduce.simultaneous_crashes import CrashWaves, SimultaneousCrashes

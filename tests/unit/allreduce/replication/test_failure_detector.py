@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 from hydra_node.allreduce.core.record import MembershipView
-from hydra_node.allreduce.membership.failure_detector import FailureDetector
 from hydra_node.allreduce.options import CollectiveOptions
+from hydra_node.allreduce.replication.failure_detector import FailureDetector
 
 VIEW = MembershipView(2, ("leader", "newcomer"), (1, 2))
 

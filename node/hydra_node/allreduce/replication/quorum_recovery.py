@@ -6,7 +6,6 @@ not count. It asks all members before this *takeover*, but signs it alone, since
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
@@ -21,21 +20,12 @@ MINUTE = 60 * 10**9
 """One minute in nanoseconds, the unit of incarnations."""
 
 
-@dataclass(frozen=True, slots=True)
-class _PeerStatus:
-    """A peer's last reported incarnation and (view, height), and when the report arrived."""
-
-    incarnation: int
-    position: tuple[int, int]
-    seen_at: float
-
-
 class QuorumRecovery:
     """Tracks peers' progress and collects their votes if this member is to found the next epoch."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._statuses: dict[str, _PeerStatus] = {}
+        self._statuses: dict[str, tuple[Status, float]] = {}  # the latest of each peer, and its arrival time
         self._started: float | None = None
         self._proposed: ViewRecord | None = None
         self._proposed_at = 0.0
@@ -45,7 +35,7 @@ class QuorumRecovery:
         self._excused: tuple[str, ...] = ()
 
     def observe(self, peer: str, status: Status, now: float) -> None:
-        self._statuses[peer] = _PeerStatus(status.incarnation, (status.view, status.height), now)
+        self._statuses[peer] = status, now
 
     def absent(self, log: Log, now: float) -> tuple[str, ...]:
         """Return the members of the view with no recent heartbeat."""
@@ -63,7 +53,7 @@ class QuorumRecovery:
         view = log.view
         absent = self.absent(log, now)
         self._excused = absent if excuse_absent else ()
-        if not context.policy.allows_takeover() or not context.synced or absent != self._excused:
+        if not context.policy.allows_takeover or not context.synced or absent != self._excused:
             return False
         statuses = self._present(now)
         incarnations = {peer: status.incarnation for peer, status in statuses.items()}
@@ -75,7 +65,7 @@ class QuorumRecovery:
         if context.me not in voters and now < self._started + context.options.failure_timeout * factor:
             return False
         mine = (view.number, log.height)
-        return all((status.position, context.me) < (mine, peer) for peer, status in statuses.items())
+        return all(((status.view, status.height), context.me) < (mine, peer) for peer, status in statuses.items())
 
     def propose(self, log: Log, now: float) -> None:
         """Propose a new epoch to all members of the view, moving to a higher epoch after a timeout."""
@@ -96,7 +86,7 @@ class QuorumRecovery:
 
     def on_proposal(self, sender: str, record: Record, log: Log) -> GenesisVote | None:
         """Vote for `sender` as founder if its log is at least as up to date, for at most one record per epoch."""
-        if not self._context.policy.allows_takeover() or not isinstance(record, ViewRecord) or not record.takes_over:
+        if not self._context.policy.allows_takeover or not isinstance(record, ViewRecord) or not record.takes_over:
             return None
         records.check_well_formed(record)
         view = record.next
@@ -122,6 +112,6 @@ class QuorumRecovery:
         signed = {self._context.me: self._context.keys.sign(founding_ballot(record))}
         return Entry(record, CommitProof(vote.digest, record.height, record.view, record.attempt, signed))
 
-    def _present(self, now: float) -> dict[str, _PeerStatus]:
+    def _present(self, now: float) -> dict[str, Status]:
         since = now - self._context.options.failure_timeout
-        return {peer: status for peer, status in self._statuses.items() if status.seen_at >= since}
+        return {peer: status for peer, (status, seen_at) in self._statuses.items() if seen_at >= since}

@@ -1,1 +1,0 @@
-"""The first view, failure detection and quorum recovery. Start with `bootstrap`. It may import `core`."""

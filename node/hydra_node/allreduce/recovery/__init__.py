@@ -1,1 +1,0 @@
-"""Catch-up by log entries or by a snapshot. Start with `learner`. It may import `core`."""
