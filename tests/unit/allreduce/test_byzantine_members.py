@@ -364,7 +364,7 @@ def test_resend_requests_are_answered_once_per_heartbeat() -> None:
     class Flooded(Proposer):
         def _propose(self, proposal: Proposal, record: Record) -> None:
             super()._propose(proposal, record)
-            with mock.patch.object(self, "_send") as send:
+            with mock.patch.object(self.context, "send") as send:
                 for _ in range(10):
                     self.resend(OTHER, msg.Resend(**self.slot.fence(proposal.attempt), plan=False))
             answers.append(send.call_count)
