@@ -321,11 +321,13 @@ def test_junk_votes_do_not_hide_an_owner_that_signs_different_sums() -> None:
 
 def test_an_owner_cannot_depose_the_leader_with_forged_receipts() -> None:
     class FirstOwner(Proposer):
-        def _send(self, to: Iterable[str], message: msg.Plan | msg.Accept) -> None:
-            if isinstance(message, msg.Plan) and self.proposal is not None:
-                owners = tuple(sorted(message.owners, key=lambda peer: peer != OTHER))
-                self.proposal.plan = message = msgspec.structs.replace(message, owners=owners)
-            super()._send(to, message)
+        def _plan(self, proposal: Proposal) -> None:
+            with mock.patch.object(self.context, "send"):
+                super()._plan(proposal)
+            if proposal.plan is not None:
+                owners = tuple(sorted(proposal.plan.owners, key=lambda peer: peer != OTHER))
+                proposal.plan = msgspec.structs.replace(proposal.plan, owners=owners)
+                self.context.send(self.view.members, proposal.plan)
 
     class Forging(Slot):
         def _report(self, current: Reduction) -> None:

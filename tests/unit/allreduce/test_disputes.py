@@ -156,7 +156,7 @@ def conceding(omits: Callable[[set[str], set[str]], set[str]], delay: float = 0.
             self.now, self.due = now, getattr(self, "due", {})
             actions = super().handle(event, now)
             if self.context.me == ATTACKER and self.slot is not None and (current := self.slot.reduction) is not None:
-                if isinstance(getattr(event, "message", None), msg.Shard) and event.message.relayed:
+                if isinstance(event, ev.Received) and isinstance(event.message, msg.Shard) and event.message.relayed:
                     self.due.setdefault((current, event.message.commitment.peer), now + delay)
                 if current.reported and (isinstance(event, ev.Tick) or not delay):
                     self.slot._report(current)
