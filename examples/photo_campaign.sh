@@ -44,5 +44,4 @@ hydra-node job create --wallet sponsor --model facebook/dinov2-small --data "$da
     --file "$out/job.toml" --batch 8 --min-trainers 1 --reward "100 HYDRA" --yes
 earned=$(await $trainer trainer claimed amount_wei)
 awk -v wei="$earned" 'BEGIN { printf "the trainer claimed %.2f HYDRA\n", wei / 1e18 }'
-hydra-node job evaluate $((campaign + 1)) --wallet sponsor --validation
 hydra-node job export $((campaign + 1)) --wallet sponsor --out "$out/model"

@@ -96,7 +96,6 @@ class Topic(StrEnum):
     CANCELED = auto()  # details: until_at, the time until which work is still paid
     JOB_CREATED = auto()  # details: reward_wei, and resumed, which is true if an equal request had opened the job
     JOB_SETTLED = auto()  # details: state, which is SETTLED or REFUNDED
-    MODEL_MEASURED = auto()  # details: metrics, before and after training
     MODEL_PINNED = auto()  # the wallet's node has stored the trained parameters; details: cid
     WAITING_FOR_COMMITTEE = auto()
     KEEP_RUNNING = auto()
@@ -294,7 +293,8 @@ class Progress(Event, frozen=True):
 class ModelExported(Event, frozen=True, tag="model"):
     """The model after `step` optimizer steps was written to `file`.
 
-    `metrics` is as `Job.measure` returns it, or empty. Until the job `is_final`, an audit may still find a false step.
+    `metrics` has the "step", "loss", "samples" and any "accuracy" on the held-out rows, "before" and "after" training.
+    It is empty unless this machine has created the job. Until the job `is_final`, an audit may still find a false step.
     `assessment` has the fields of an `Assessment` as JSON values, if the model was compared with a baseline. If it says
     `exports_baseline`, the file holds the baseline, and the `metrics` of the discarded model are under `trained`.
     """

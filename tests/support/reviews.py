@@ -24,7 +24,7 @@ from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
-from hydra_node.roles.sponsor.campaigns.review.selection import apply_review
+from hydra_node.roles.sponsor.campaigns.review.submissions import apply_review
 from tests.support.events import FakeHistory
 from tests.support.ipfs.files import import_file
 

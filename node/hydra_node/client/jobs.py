@@ -6,10 +6,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hydra_node.client.escrow import Escrowed
-from hydra_node.evaluation.curve import Metrics, ValidationCurve
+from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.events import Listener, ModelExported
 from hydra_node.roles.participant.status import JobStatus, job_status
-from hydra_node.roles.sponsor.jobs import evaluating
 from hydra_node.system import extras
 from hydra_node.system.spelling import api_class
 
@@ -50,18 +49,6 @@ class Job(Escrowed["Job"]):
 
         return RunFolder.of_job(self._session.config.home, self._session.reader, self.number).curve()
 
-    def measure(self) -> Metrics:
-        """Measure what the `curve` lacks, also for somebody else's job. The dashboard and later cards show the result.
-
-        Returns:
-            The "step", "loss", "samples" and any "accuracy", "before" training and "after" the steps of an export.
-
-        Raises:
-            NoModelError: The job has no checkpoint, or none yet.
-            InvalidOptionError: The job held out no samples.
-        """
-        return evaluating.measure_job(self._session, self.number)
-
     def load_into(self, model: nn.Module) -> None:
         """Copy the trained parameters into a module like the one in the request. Its frozen ones stay as they are.
 
@@ -89,8 +76,7 @@ class Job(Escrowed["Job"]):
         return verify_job(self._session, self.number, accuse=accuse, threads=threads, ray=ray)
 
     async def _follow(self, report: Listener) -> Job:
-        from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
-        from hydra_node.roles.sponsor.jobs.follow import resume
+        from hydra_node.roles.sponsor.jobs.follow import ModelDelivery, resume
 
         await resume(self._session, report, self.number, ModelDelivery(self._session))
         return self

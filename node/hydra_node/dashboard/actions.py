@@ -215,11 +215,6 @@ class ExportModel(_OnOneJob, tag="model"):
         out = folder / DRAFT / f"hydra-job-{self.number}"
         exported = job.export(out)
         _archive(client, out)
-        if not exported.metrics:  # as for somebody else's job
-            try:
-                job.measure()
-            except HydraError as error:
-                client.session.note(f"warning: the model was not measured: {error}")
         return {"step": exported.step, "is_final": exported.is_final}
 
 

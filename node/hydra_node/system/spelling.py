@@ -21,7 +21,6 @@ _IRREGULAR = {
     "--local": "Client.train_locally",
     "--no-train": "train=False",
     "--set": "parameters",
-    "--validation": "Job.measure",
 }
 
 

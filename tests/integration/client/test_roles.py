@@ -151,9 +151,7 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     assert questions[-1].startswith(f"Publish the data 'campaign:1', the data {str(tmp_path / 'more.csv')!r} and")
     assert sponsor.evaluate(job, test=tmp_path / "test.csv")[0].test == "test.csv"
     assert any(isinstance(event, events.Validated) for event in seen) and job.curve().baseline
-    metrics = job.measure()
-    assert metrics["after"]["accuracy"] > 0.5
-    assert job.export(tmp_path / "model").metrics == metrics
+    assert job.export(tmp_path / "model").metrics["after"]["accuracy"] > 0.5
     assert [each.state for each in (*ada.campaigns(), *ada.jobs())] == ["settled", "settled"]
     with pytest.raises(HydraError, match="is a campaign"):
         ada.job(campaign.number)

@@ -24,7 +24,6 @@ async def test_steps_with_4_bits_are_audited_paid_and_exported(tmp_path: Path) -
         await cluster.open_job(*job, *terms, trainer=named, links="home", audit_rate=0.5, spec={"codec": "int4"})
         spec = (await cluster.event(SPONSOR, "plan"))["spec"]
         outcome = await cluster.finish()
-        await cluster.command("job", "evaluate", str(outcome.job), "--validation")
         await cluster.command("job", "export", str(outcome.job), "--out", str(tmp_path / "model"))
 
     assert (spec["codec"], spec["steps"]) == ("int4", 50)

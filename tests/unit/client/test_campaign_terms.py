@@ -60,7 +60,8 @@ def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, r
     view = text_view(shape[0], classes=10) if modality == "text" else array_view(shape, classes=10)
     request = CampaignRequest(reference="examples.csv", reward=1000)
     capacity = plan_capacity(Capacity(view, reference, 0, 0, models), wanted, None, chain.ceilings)
-    offer, terms, price = quote_campaign(chain, request, capacity, wanted, is_invited_only=False)
+    offer, terms = quote_campaign(chain, request, capacity, wanted, is_invited_only=False)
+    price = terms.price
     assert seconds_until_pay(chain, offer) < 3600
     assert terms.max_submissions == 2 * wanted, "invited people may send their items one by one"
     fee_items = TABLE_FEE_ITEMS if modality == "tabular" else FEE_ITEMS

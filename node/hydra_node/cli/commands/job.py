@@ -8,7 +8,7 @@ import typer
 
 from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import COLUMN_MAPPING, GroupByOption, NumberArgument, reject_conflicts
+from hydra_node.cli.console.options import COLUMN_MAPPING, GroupByOption, NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.plain import plain_fields
 from hydra_node.client.campaigns import Campaign
@@ -16,7 +16,6 @@ from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.coverage import Coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
@@ -166,11 +165,9 @@ def export(
 
 
 def evaluate(
-    context: typer.Context,
     models: Annotated[list[str], typer.Argument(help="Numbers of finished jobs, or exported folders.")],
     test: Annotated[str, typer.Option(metavar="FILE", help="Private test set, for results by --group-by COLUMN.")] = "",
     group_by: GroupByOption = [],
-    validation: Annotated[bool, typer.Option("--validation", help="Use each job's own held-out rows.")] = False,
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=COLUMN_MAPPING)],
     client: Client,
@@ -178,19 +175,11 @@ def evaluate(
     """Compare models on the same rows, by class and group.
 
     Says whether each model really differs from the first, or a single job from its baseline. Without --test, it uses
-    the last job's held-out rows. With --validation, it instead gives each job's results at each checkpoint.
-    The dashboard and later model cards show the latest results.
+    the last job's held-out rows. The dashboard and later model cards show the latest results.
 
     Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect
     """
     named = [int(each) if each.isdecimal() else each for each in models]
-    if validation:
-        reject_conflicts(context, "--validation", "test", "group_by", *COLUMN_MAPPING)
-        for number in named:
-            if isinstance(number, str):
-                raise InvalidOptionError(f"--validation needs a job, and not {number!r}", remedy="pass --test FILE")
-            client.job(number).measure()
-        return
     client.evaluate(*named, test=test or None, group_by=group_by, columns=columns)
 
 

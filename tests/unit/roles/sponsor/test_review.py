@@ -20,8 +20,7 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submiss
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
-from hydra_node.roles.sponsor.campaigns.review.selection import describe_doubts
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, describe_doubts
 from tests.support.hub import require_model
 from tests.support.reviews import HATEFUL, deliver, save_moderator, select, write_recordings, write_rows
 

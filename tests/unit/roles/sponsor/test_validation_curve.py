@@ -23,7 +23,7 @@ from hydra_node.roles.sponsor.jobs.checkpoints import fetching
 from hydra_node.roles.sponsor.jobs.checkpoints.fetching import steps_to_try
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
 from hydra_node.roles.sponsor.jobs.checkpoints.tracking import ends_soon, should_cancel
-from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
+from hydra_node.roles.sponsor.jobs.follow import ModelDelivery
 from hydra_node.roles.sponsor.jobs.trained_model import choose_step
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from tests.support.training.programs import digits_program, digits_spec

@@ -26,6 +26,7 @@ from hydra_node.protocol.campaigns.policy import (
     InvalidPolicyError,
     PinnedModel,
 )
+from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
 from hydra_node.protocol.campaigns.table_conversion import infer_columns, nonblank_items
@@ -61,15 +62,17 @@ _ITEMS_PER_CREDIT = 4
 _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 
 
-def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:  # noqa: PLR0915  one story
+def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
+
+    # 1. Read the reference set and the prompts, and find mistakes in the request before a password is asked for.
     session.report(Busy("reading the examples and prompts"))
     source, identity = names.resolve_with_identity(session, request.reference)
     view, examples, lineage = _read_reference(session, request, source)
     prompts = None
     prompt_source = names.resolve(session, request.prompts)
-    if request.has_prompts:
+    if request.prompts:
         prompts = open_prompts(session, prompt_source, request.columns, view, examples, details=request.details)
         view = prompts.view
     default_title = "Sentences to read aloud" if request.hours else "training data"
@@ -83,13 +86,10 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         consent=request.consent,
         max_items=request.max_items or items.MAX_ITEMS,
     )
-    wanted = max(len(prompts or examples), MIN_DEFAULT_ITEMS)
-    if prompts and request.hours:
-        wanted = count_recordings(prompts, request.hours, session.note)
-        item_bytes = 3600 * request.hours * _AUDIO_BYTES_PER_SECOND / wanted
-    else:
-        item_bytes = sum(map(len, examples)) / len(examples)
+    wanted, item_bytes = _estimate_items(session, request, prompts, examples)
     wants = parse_wants(request.wants, view)
+
+    # 2. If an equal request has opened a campaign, follow that one.
     client = session.signer
     inputs = ("reference", "prompts", "encoder", "language_model")
     key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source, details=False)
@@ -98,37 +98,39 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
+    # 3. Choose the checks, the limits and the price, and ask the sponsor.
     session.report(Busy("fetching the models that check contributions"))
     languages, models = reference.plan_checks(session.note, view, examples, request)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     empty = Capacity(view, len(examples), request.max_submissions or 0, request.max_items or 0, sizes)
-    wanted = request.items or wanted
     if session.host_key:
         capacity = plan_for_host(fetch_host_resources(session), request, empty, wanted, item_bytes)
     else:
         capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
     is_invited_only = needs_invitations(request, empty, len(prompts or ()), examples)
-    offer, terms, price = quote_campaign(client, request, capacity, wanted, is_invited_only=is_invited_only)
+    offer, terms = quote_campaign(client, request, capacity, wanted, is_invited_only=is_invited_only)
     decided = {
         "max_items": terms.max_items,
         "usual_item_bytes": capacity.usual_item_bytes,
-        "price_wei": price,
+        "price_wei": terms.price,
         "wants": wants,
         "languages": languages,
         "reference_counts": count_reference(view, wants, examples),
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
-    _note_reference(session, policy, examples, has_prompts=request.has_prompts)
-    _confirm(session, policy, offer, terms, price)
+    _note_reference(session, policy, examples, has_prompts=bool(request.prompts))
+    _confirm(session, policy, offer, terms)
 
+    # 4. Publish the inputs, escrow the reward, and follow the campaign.
     def publish(ipfs: IpfsClient, report: Listener) -> int:
         pinned = {role: add_model(ipfs, *model) for role, model in models.items()}
         posted = prompts.publish(ipfs) if prompts else None
         packed = str(ipfs.add(items.pack(examples))) if examples else ""
         published = policy.replace(reference=packed, prompts=posted, models=pinned)
         number = escrow_reward(client, ipfs, published, offer, terms, key=key)
-        report(_describe_opening(number, offer.reward))
+        details = {"campaign": number, "reward_wei": offer.reward, "resumed": False}
+        report(Notice(f"campaign {number} is open", Topic.CAMPAIGN_CREATED, job=number, details=details))
         return number
 
     async def open_and_follow(report: Listener) -> int:
@@ -141,9 +143,22 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     return session.run(open_and_follow)
 
 
+def _estimate_items(
+    session: Session, request: CampaignRequest, prompts: Prompts | None, examples: Sequence[Item]
+) -> tuple[int, float]:
+    """Return how many items a campaign should pay for, and the expected size of an item in bytes."""
+    wanted = max(len(prompts or examples), MIN_DEFAULT_ITEMS)
+    if prompts and request.hours:
+        wanted = count_recordings(prompts, request.hours, session.note)
+        item_bytes = 3600 * request.hours * _AUDIO_BYTES_PER_SECOND / wanted
+    else:
+        item_bytes = sum(map(len, examples)) / len(examples)
+    return request.items or wanted, item_bytes
+
+
 def _read_reference(session: Session, request: CampaignRequest, source: str) -> tuple[RowView, Sequence[Item], Lineage]:
     """Return the columns, the items and the lineage of the reference. Without a reference, the items are speech."""
-    if not request.has_reference:
+    if not request.reference:
         return SPEECH_VIEW, (), Lineage()
     with datasets.scan(session, source, request.columns) as table:
         columns = infer_columns(
@@ -181,7 +196,7 @@ def escrow_reward(
 
 def quote_campaign(
     client: ChainClient, request: CampaignRequest, capacity: Capacity, wanted: int, *, is_invited_only: bool
-) -> tuple[Offer, CampaignTerms, int]:
+) -> tuple[Offer, CampaignTerms]:
     """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
 
     Args:
@@ -219,7 +234,7 @@ def quote_campaign(
     capacity.check_ceilings(client.ceilings)
     require_tokens(client, reward + client.escrow.opening_fee(reward))
     check_campaign(client, offer, terms)
-    return offer, terms, price
+    return offer, terms
 
 
 def needs_invitations(request: CampaignRequest, empty: Capacity, prompt_count: int, examples: Sequence[Item]) -> bool:
@@ -254,15 +269,15 @@ def seconds_until_pay(client: ChainClient, offer: Offer) -> int:
     return settling_seconds(offer.window, appeal_seconds, finality_seconds(client))
 
 
-def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms, price: int) -> None:
+def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms) -> None:
     client = session.signer
     amount = client.currency.format
     session.note(
         f"capacity: {terms.max_total_items:,} items in {terms.max_submissions} submissions of up to {terms.max_items:,}"
     )
-    wanted = (offer.reward - offer.validator_fee) // price
+    wanted = (offer.reward - offer.validator_fee) // terms.price
     session.note(
-        client.about_money(f"price: {amount(price)} an item, for {wanted:,} items") or f"goal: {wanted:,} items"
+        client.about_money(f"price: {amount(terms.price)} an item, for {wanted:,} items") or f"goal: {wanted:,} items"
     )
     if session.host_key is not None:
         session.note("everybody who has joined the host's page can contribute, each up to a tenth or two equal shares")
@@ -286,8 +301,3 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
         f"validators, and pay an opening fee of {amount(client.escrow.opening_fee(offer.reward), 'up')}?"
     )
     session.confirm(question or f"Open the campaign '{policy.title}'?")
-
-
-def _describe_opening(number: int, reward: int) -> Notice:
-    details = {"campaign": number, "reward_wei": reward, "resumed": False}
-    return Notice(f"campaign {number} is open", Topic.CAMPAIGN_CREATED, job=number, details=details)

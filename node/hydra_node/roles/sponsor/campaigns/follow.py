@@ -30,8 +30,7 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
-from hydra_node.roles.sponsor.campaigns.review.selection import apply_review, describe_doubts
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review, describe_doubts
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode

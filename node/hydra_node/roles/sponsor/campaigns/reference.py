@@ -45,7 +45,7 @@ def plan_checks(
     Both are empty if the reference is too small for any check, except for speech, which is measured without one.
     Raises HydraError.
     """
-    is_unjudged = options.has_prompts and is_reference_too_small(view, reference)
+    is_unjudged = bool(options.prompts) and is_reference_too_small(view, reference)
     if view.modality == "audio":
         located = locate_models(view, options.encoder, options.language_model, note)
         if is_unjudged:

@@ -85,16 +85,6 @@ class CampaignRequest(Options):
     request_id: str = ""
     """Repeating a request resumes its campaign. To escrow a second reward, give a new name here."""
 
-    @property
-    def has_prompts(self) -> bool:
-        """Whether `prompts` is given."""
-        return bool(self.prompts)
-
-    @property
-    def has_reference(self) -> bool:
-        """Whether `reference` is given."""
-        return bool(self.reference)
-
     def _validate(self) -> None:
         from hydra_node.roles.sponsor.campaigns.names import check_source  # --help should not wait for pyarrow
 
@@ -106,12 +96,12 @@ class CampaignRequest(Options):
                 )
         check_source("reference", self.reference)
         check_source("prompts", self.prompts)
-        if self.hours and not self.has_prompts:
+        if self.hours and not self.prompts:
             raise InvalidOptionError("--hours needs sentences to read", remedy="pass a file of them as --prompts")
-        if not (self.has_reference or self.hours):
+        if not (self.reference or self.hours):
             remedy = "to have sentences read aloud, pass --prompts and --hours; or pass clean examples as --reference"
-            if self.has_prompts:
+            if self.prompts:
                 remedy = "to have them read aloud, pass --hours; or answer one yourself, and pass that as --reference"
             raise InvalidOptionError("the campaign does not say what to collect", remedy=remedy)
-        if not self.has_reference and (self.text_bytes or self.image_size):
+        if not self.reference and (self.text_bytes or self.image_size):
             raise InvalidOptionError("--text-bytes and --image-size have no effect without --reference")

@@ -22,8 +22,7 @@ from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.roles.sponsor.jobs import records, summary
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
-from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
-from hydra_node.roles.sponsor.jobs.follow import follow, open_job, resume
+from hydra_node.roles.sponsor.jobs.follow import ModelDelivery, follow, open_job, resume
 from hydra_node.roles.sponsor.jobs.inputs import (
     JobInputs,
     check_out,

@@ -13,13 +13,11 @@ from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
-from hydra_node.evaluation import outcome_text, validation_text
-from hydra_node.evaluation.curve import Metrics
+from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Outcome
-from hydra_node.events import Busy, Evaluated, Listener, Note, Notice, Topic
+from hydra_node.events import Busy, Evaluated, Listener, Note
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.jobs import records
@@ -76,32 +74,6 @@ def evaluate(
                 candidates = open_candidates(ipfs, trained, home, wants_trained=bool(holdout.only_rows))
                 sources.append(stack.enter_context(candidates))
             return await _evaluate(session, ipfs, sources, holdout, report)
-
-    return session.run(run)
-
-
-def measure_job(session: Session, number: int) -> Metrics:
-    """Complete and report a job's validation curve. See `Job.measure`."""
-    from hydra_node.roles.sponsor.jobs.trained_model import find_model
-
-    client = session.reader
-    require_job(client, number, Kind.TRAINING)
-
-    async def run(report: Listener) -> Metrics:
-        report(Busy("waiting for the results on the validation split"))
-        async with WalletNode(session).guest(client) as host:
-            with settlements.explain_missing_result(client.history, number, f"job {number}'s dataset"):
-                trained = await find_model(client, host.ipfs, session.config.home, number, measure=True)
-        if not trained.spec.validation_split:
-            raise InvalidOptionError(f"job {number} has no validation split", remedy="evaluate it with --test FILE")
-        for point in trained.curve.points:
-            report(validation_text.announce(trained.curve, point, number))
-        lines = [
-            f"job {number}, {line}"
-            for line in validation_text.describe_results(trained.curve, str(trained.checkpoint), None)
-        ]
-        report(Notice("\n".join(lines), Topic.MODEL_MEASURED, job=number, details={"metrics": trained.metrics}))
-        return trained.metrics
 
     return session.run(run)
 

@@ -163,11 +163,7 @@ async def export_found(session: Session, candidates: Candidates, path: Path, rep
         outcome = await asyncio.to_thread(load_outcome, home, candidates)
         await write_model(candidates, path, outcome)
 
-    lines = []
-    if outcome:
-        lines.append(outcome_text.headline(outcome))
-    elif trained.spec.validation_split and not trained.metrics:
-        lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
+    lines = [outcome_text.headline(outcome)] if outcome else []
     exported = describe_export(trained, candidates.assessment, path, *lines)
     report(exported)
     return exported

@@ -84,7 +84,7 @@ class TrainedModel(NamedTuple):
 
 
 async def find_model(
-    client: ChainClient, ipfs: IpfsClient, home: Path, job_id: int, step: int | None = None, *, measure: bool = False
+    client: ChainClient, ipfs: IpfsClient, home: Path, job_id: int, step: int | None = None
 ) -> TrainedModel:
     """Return a job's best checkpoint if this machine has planned it, and otherwise the one that validators publish.
 
@@ -94,7 +94,6 @@ async def find_model(
         home: Holds the kept checkpoints and the curve.
         job_id: The job, which may still run.
         step: The optimizer steps of another checkpoint to return.
-        measure: Whether to complete the curve first even if nothing has to be chosen, as for a stranger's job.
 
     Raises:
         NoModelError: There is neither a kept checkpoint nor a published one.
@@ -114,13 +113,11 @@ async def find_model(
     if own and folder.has_named_model():  # a later job with the default model can have the same spec, and so its record
         own = msgspec.structs.replace(own, may_export_baseline=False)
 
-    if measure or (own and step is None):
+    if own and step is None:
         begin_stage("choosing the best version of the model")
         try:
             await complete_curve(ipfs, spec, folder, own, published)
         except (HydraError, OSError) as error:
-            if measure:
-                raise
             _log.warning("job %d: taking the last checkpoint, since it cannot be compared: %s", job_id, error)
             step = published[0] if published else folder.checkpoints.steps()[-1]
 

@@ -2,14 +2,13 @@
 
 import asyncio
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from itertools import groupby
 from operator import itemgetter
 
-import filelock
+from filelock import AsyncFileLock
 
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import personal_data
@@ -32,7 +31,6 @@ NO_MODEL = "none"
 LIMITS = "the check for hate speech and threats reads English only, and misses much even there"
 _ITEMS_AT_ONCE = {Screen.MODERATION: 128, Screen.PERSONAL_DATA: 4096}  # seconds of work, which an interruption loses
 _SOUGHT = {Screen.MODERATION: "hate speech", Screen.PERSONAL_DATA: "personal data"}
-_PROGRESS_SECONDS = 1.0
 _WAYS_ON = (
     "retry when online; or name a folder with a copy of unitary/toxic-bert: hydra-node config set moderation FOLDER; "
     f"or go on without the check: hydra-node config set moderation {NO_MODEL}"
@@ -67,8 +65,11 @@ class Screening:
         await self._screen(Screen.PERSONAL_DATA, lambda: _find_personal_data)
         if not self.delivery.has_texts:
             return
-        if self.model != NO_MODEL:
-            async with self._only_moderator():
+        if self.model != NO_MODEL and (pending := await self._pending(Screen.MODERATION)):
+            self._show_progress(Screen.MODERATION, len(pending))
+            # A command and the wallet's node see the same submissions. Only one of them should load the model.
+            lock_file = self.ledger.path.with_suffix(f".{self.delivery.campaign}.lock")
+            async with AsyncFileLock(lock_file, run_in_executor=False):
                 await self._screen(Screen.MODERATION, self._load_moderator)
         skipped = await self._pending(Screen.MODERATION)
         if skipped:
@@ -112,21 +113,6 @@ class Screening:
         except UnsupportedModelError as error:
             what = f"the texts of campaign {self.delivery.campaign} are stored, but not checked for hate speech"
             raise HydraError(f"{what}: {error.what}", remedy=_WAYS_ON) from error
-
-    @asynccontextmanager
-    async def _only_moderator(self) -> AsyncIterator[None]:
-        """A command and the wallet's node see the same submissions. One runs the model, and the other watches."""
-        lock = filelock.FileLock(self.ledger.path.with_suffix(f".{self.delivery.campaign}.lock"))
-        while not lock.is_locked:
-            try:
-                lock.acquire(blocking=False)
-            except filelock.Timeout:
-                self._show_progress(Screen.MODERATION, len(await self._pending(Screen.MODERATION)))
-                await asyncio.sleep(_PROGRESS_SECONDS)
-        try:
-            yield
-        finally:
-            lock.release()
 
     async def _pending(self, screen: Screen) -> list[sqlite3.Row]:
         return await asyncio.to_thread(unscreened, self.delivery, self.ledger, screen)

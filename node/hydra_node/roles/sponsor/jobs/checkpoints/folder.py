@@ -3,16 +3,13 @@
 A command and the background node may both follow a job, and either may be killed. So all of their state is here.
 """
 
-import asyncio
-import contextlib
 import shutil
-from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
 from typing import Self
 
-from filelock import FileLock, Timeout
+from filelock import AsyncFileLock, BaseAsyncFileLock
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.spec import TrainingSpec
@@ -26,7 +23,6 @@ MAX_CHECKPOINT_BYTES = 2 * 10**9  # for one job
 MAX_CHECKPOINTS = 16
 MIN_CHECKPOINTS = 2  # the best and the latest
 FREE_DISK_SHARE = 0.1
-_LOCK_POLL_SECONDS = 0.1
 
 
 class Chore(StrEnum):
@@ -92,20 +88,10 @@ class RunFolder:
         for step in steps_to_drop(kept, protected, capacity):
             self.checkpoints.delete(step)
 
-    @contextlib.asynccontextmanager
-    async def turn(self, chore: Chore) -> AsyncIterator[None]:
+    def turn(self, chore: Chore) -> BaseAsyncFileLock:
         """Wait until nobody else does a chore. The system releases the turn of a process that is killed."""
         filesystem.private_directory(self.checkpoints.folder)
-        lock = FileLock(self._file(f"{chore}.lock"))
-        while not lock.is_locked:
-            try:
-                lock.acquire(blocking=False)
-            except Timeout:
-                await asyncio.sleep(_LOCK_POLL_SECONDS)
-        try:
-            yield
-        finally:
-            lock.release()
+        return AsyncFileLock(self._file(f"{chore}.lock"), run_in_executor=False)
 
     def _file(self, name: str) -> Path:
         return self.checkpoints.folder / name

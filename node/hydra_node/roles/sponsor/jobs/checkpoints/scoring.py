@@ -24,7 +24,7 @@ _SMALL_MODEL_BYTES = 1 << 20  # with torch loaded, looking for its garbage would
 _log = logging.getLogger(__name__)
 
 
-def load_scorer(ipfs: IpfsClient, spec: TrainingSpec, validation: Validation | None) -> CheckpointScorer:
+def load_scorer(ipfs: IpfsClient, spec: TrainingSpec, validation: Validation) -> CheckpointScorer:
     """Load a job's model and open its validation samples. Blocking. Arguments and errors: see `complete_curve`."""
     threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
     model = profiler.build_model_within_memory(open_program(ipfs, spec), vectors=STATE_VECTORS + 1, threads=threads)
@@ -35,7 +35,7 @@ async def complete_curve(
     ipfs: IpfsClient,
     spec: TrainingSpec,
     folder: RunFolder,
-    validation: Validation | None,
+    validation: Validation,
     published: tuple[int, Cid] | None = None,
     *,
     kept_scorer: Callable[[], CheckpointScorer] | None = None,
