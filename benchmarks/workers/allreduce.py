@@ -123,7 +123,7 @@ async def rendezvous(host: str, entry: str) -> AsyncIterator[tuple[PeerNode, lis
 async def bare(vector: Vector, encrypted: bool, host: str, entry: str) -> None:
     async with rendezvous(host, entry) as (node, addresses):
         butterfly = Butterfly(node.peer_id, tuple(address.peer_id for address in addresses), len(vector))
-        async with BulkTransport.start(node, "butterfly/1", butterfly.read, encrypted=encrypted) as bulk:
+        async with BulkTransport(node, "butterfly/1", butterfly.read, encrypted=encrypted) as bulk:
             butterfly.bulk = bulk
             emit(ready=True)
             while True:

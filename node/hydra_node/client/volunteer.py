@@ -14,11 +14,11 @@ from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.earnings import Earning, earnings_of
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
-from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
 from hydra_node.roles.participant.account import Amount
 from hydra_node.session import config
+from hydra_node.session.config import LimitSource
 from hydra_node.session.limits import Limits
 from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import processes

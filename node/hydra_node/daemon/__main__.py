@@ -29,11 +29,10 @@ from hydra_node.daemon import LOG_FILE, background, folder_of, pause, saved_pass
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment
-from hydra_node.daemon.limits import LimitSource, apply_priority
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.errors import DirectoryBusyError
-from hydra_node.session.config import STANDARD_INPUT, Config, current
+from hydra_node.session.config import STANDARD_INPUT, Config, LimitSource, apply_priority, current
 from hydra_node.session.limits import Limits
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation

@@ -154,7 +154,7 @@ class Duties:
     async def run(self, on_idle: Callable[[], None] = lambda: None) -> None:
         """Follow the chain and start each due duty, until canceled. Calls `on_idle` whenever `is_finished` holds."""
         running: dict[Duty, asyncio.Task[None]] = {}
-        try:
+        async with self._tasks:
             while True:
                 await asyncio.sleep(TICK_SECONDS)
                 running = {duty: task for duty, task in running.items() if not task.done()}
@@ -163,8 +163,6 @@ class Duties:
                         running[duty] = self._tasks.start(self._attempt(duty))
                 if is_finished(self, self._client, self._config.rpc):
                     on_idle()
-        finally:
-            await self._tasks.close()
 
     async def _poll(self) -> list[Duty]:
         """Return the duties that are due, and that are not left to another process."""

@@ -13,14 +13,13 @@ from msgspec.structs import replace
 
 from hydra_node.daemon import pause
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
-from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
 from hydra_node.events import Event, Notice, Step, Topic
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.tasks import in_background
 from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
 from hydra_node.runner.disk import trainer_quota
-from hydra_node.session.config import InvalidConfigError
+from hydra_node.session.config import InvalidConfigError, LimitSource
 from hydra_node.session.limits import Limits
 from hydra_node.system import power
 

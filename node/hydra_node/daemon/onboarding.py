@@ -13,13 +13,13 @@ from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause, saved_password
 from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
-from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import AwaitingFunds, Busy, Notice, TokensMoved, Topic
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
 from hydra_node.roles.participant.account import Amount, positive_amount
+from hydra_node.session.config import LimitSource
 from hydra_node.session.node import CANNOT_SIGN, WalletNode, served_by
 from hydra_node.session.registry import Rank, find_daemon, processes
 from hydra_node.session.session import Session

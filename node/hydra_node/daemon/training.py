@@ -13,7 +13,6 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.governor import Governor
-from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Event, Joined, Listener, Notice, Step, Topic
 from hydra_node.p2p.host import Host
@@ -26,7 +25,7 @@ from hydra_node.roles.participant.computers import keep_host_informed
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.session.config import Config
+from hydra_node.session.config import Config, LimitSource
 from hydra_node.session.limits import STRANGER_UPLOAD_LIMIT, Limits
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation

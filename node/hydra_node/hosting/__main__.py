@@ -10,6 +10,7 @@ import os
 import sys
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
+from typing import NoReturn
 
 from filelock import FileLock, Timeout
 
@@ -52,15 +53,11 @@ async def _run_until_stopped(folder: HostFolder) -> None:
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     processes.on_stop_request(lambda *_: loop.call_soon_threadsafe(stop.set))
-    await tasks.race(_keep_running(folder), _wait_for(stop))
+    await tasks.race(_keep_running(folder), stop.wait())
     os._exit(0)  # the interpreter would wait for a thread that retries a request to the chain, which has stopped
 
 
-async def _wait_for(event: asyncio.Event) -> None:
-    await event.wait()
-
-
-async def _keep_running(folder: HostFolder) -> None:
+async def _keep_running(folder: HostFolder) -> NoReturn:
     while True:
         try:
             _publish(folder, failure="")

@@ -78,53 +78,21 @@ class HostOptions(Options):
         return f"{hosted_url.PROXY_PREFIX}{match[1]}:{match[2] or 443}" if match else ""
 
 
-@dataclass(frozen=True, slots=True)
 class HostFolder:
     """The files of the network that is hosted in `path`."""
 
-    path: Path
-
-    @property
-    def key_file(self) -> Path:
-        return self.path / "host.key"
-
-    @property
-    def members_file(self) -> Path:
-        return self.path / "members.json"
-
-    @property
-    def people_file(self) -> Path:
-        return self.path / "people.sqlite"
-
-    @property
-    def deployment_file(self) -> Path:
-        return self.path / "deployment.json"
-
-    @property
-    def translation_file(self) -> Path:
-        return self.path / "translation.json"
-
-    @property
-    def run_folder(self) -> Path:
-        return self.path / "run"
-
-    @property
-    def record_file(self) -> Path:
-        return self.run_folder / "process.json"
-
-    @property
-    def forwarding_file(self) -> Path:
-        """Holds the port to which the page forwards members' WebSockets."""
-        return self.run_folder / "forwarding"
-
-    @property
-    def organizer_file(self) -> Path:
-        """Names the process of the organizer's page, and holds that page's secret link."""
-        return self.run_folder / "organizer.json"
-
-    @property
-    def log_file(self) -> Path:
-        return self.run_folder / "host.log"
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.key_file = path / "host.key"
+        self.members_file = path / "members.json"
+        self.people_file = path / "people.sqlite"
+        self.deployment_file = path / "deployment.json"
+        self.translation_file = path / "translation.json"
+        self.run_folder = path / "run"
+        self.log_file = self.run_folder / "host.log"
+        self.record_file = self.run_folder / "process.json"  # the host's process, and why it has failed
+        self.forwarding_file = self.run_folder / "forwarding"  # the port to which the page forwards WebSockets
+        self.organizer_file = self.run_folder / "organizer.json"  # the organizer's page: its process and secret link
 
     def exists(self) -> bool:
         return self.key_file.exists() or self.deployment_file.exists()

@@ -44,11 +44,11 @@ async def accepting(node: PeerNode) -> AsyncIterator[int]:
         handshakes.start(node.transport.accept(stream, node.peer_id, subnet.decode("latin-1").strip()))
 
     listener = tcp.Listener(accept)
-    try:
-        yield listener.open(LOOPBACK, 0)
-    finally:
-        await listener.close()
-        await handshakes.close()
+    async with handshakes:
+        try:
+            yield listener.open(LOOPBACK, 0)
+        finally:
+            await listener.close()
 
 
 def members_route(host_key: bytes, port: int) -> web.RouteDef:

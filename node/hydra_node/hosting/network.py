@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -11,9 +12,11 @@ import msgspec
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.client import Rpc
@@ -28,7 +31,7 @@ from hydra_node.events import Busy
 from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.translation import Translation
-from hydra_node.hosting import backup, cancellation, contributions, operator_api, reach
+from hydra_node.hosting import backup, cancellation, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
@@ -302,7 +305,7 @@ class HostedNetwork:
             state = ComputerState.AWAY if service in running.waiting_for else ComputerState.READY
             states[service] = (state, tabs if service is HostService.PAGE else "")
         chain = self._chain()
-        totals = contributions.count(chain.history)
+        totals = _count_contributions(chain.history)
         members = []
         for member in self._book().members:
             account = member.account
@@ -420,7 +423,7 @@ class HostedNetwork:
     def people(self) -> list[PersonStatus]:
         """List the people who have joined the page. Raises HydraError if the network is not running."""
         self._require_running()
-        totals = contributions.count(self._chain().history)
+        totals = _count_contributions(self._chain().history)
         ledger_file = next((self._folder.path / HostService.PAGE).glob("nodes/*/*/ledgers/*.sqlite"), None)
         people = []
         with self._people() as book, BrowserLedger.opened(ledger_file) as ledger:
@@ -664,3 +667,34 @@ class HostedNetwork:
             page_link_by_address=reach.page_url(folder, by_name=False) + fragment,
             has_own_certificate=reach.serves_phones_directly(options),
         )
+
+
+@dataclass(frozen=True, slots=True)
+class _Contributions:
+    """Totals by account, for members and for the people on the page.
+
+    Attributes:
+        samples: The training samples for which it has been paid.
+        items: The items of data that it has submitted and revealed.
+        earned_wei: The rewards that it has claimed for both.
+        sponsored: The jobs and campaigns that it has opened.
+    """
+
+    samples: Counter[str]
+    items: Counter[str]
+    earned_wei: Counter[str]
+    sponsored: Counter[str]
+
+
+def _count_contributions(history: EventStore) -> _Contributions:
+    """Add up a network's whole history."""
+    totals = _Contributions(Counter(), Counter(), Counter(), Counter())
+    rates = {each.job_id: each.terms.rate_per_sample for each in history.find(events.TrainingOpened)}
+    for claimed in history.find(events.Claimed):
+        totals.earned_wei[claimed.account] += claimed.amount
+        if rate := rates.get(claimed.job_id):
+            totals.samples[claimed.account] += claimed.amount // rate
+    for revealed in history.find(events.Revealed):
+        totals.items[revealed.contributor] += revealed.item_count
+    totals.sponsored.update(each.sponsor for each in history.find(events.JobOpened))
+    return totals

@@ -20,7 +20,7 @@ from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.p2p.address import PeerAddress, is_dualstack, is_loopback, parse_port
 from hydra_node.p2p.dht.service import STATE_FILE, load_state
 from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
-from hydra_node.p2p.exchange.blocks import BlockExchange, Downloads
+from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import TaskOwner
@@ -131,7 +131,7 @@ class Host:
             exchange = BlockExchange(node, store, upload_limit)
             node.relay.uploads = exchange.uploads  # relaying counts toward the upload limit
             fetch: TimedFetch = exchange.fetch
-            fetch_leaves: FetchLeaves = Downloads(store, exchange).fetch_leaves
+            fetch_leaves: FetchLeaves = exchange.fetch_leaves
             if ipfs_api:
                 bridge = KuboBridge(ipfs_api, store, fetch, fetch_leaves)
                 stack.callback(bridge.close)
@@ -145,8 +145,7 @@ class Host:
 
             # The directory's own node also announces, repairs and cleans the store.
             if not guest:
-                tasks = TaskOwner()
-                stack.push_async_callback(tasks.close)
+                tasks = await stack.enter_async_context(TaskOwner())
                 tasks.start(exchange.provide_pins())
                 tasks.start(complete_pins(store, reader))
                 tasks.start(collect_garbage(store))
@@ -155,31 +154,23 @@ class Host:
             yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, fetch, reader)
 
 
-@contextlib.contextmanager
-def lock_directory(directory: Path, *, label: str) -> Iterator[None]:
+def lock_directory(directory: Path, *, label: str) -> contextlib.AbstractContextManager[object]:
     """Lock a data directory, because two processes that share a key would receive each other's traffic.
 
     Raises DirectoryBusyError, whose remedy refers to the directory as `label` (for example, a CLI option).
     """
-    lock = FileLock(directory / "running", thread_local=False)
     try:
-        lock.acquire(timeout=0)
+        return FileLock(directory / "running", thread_local=False).acquire(timeout=0)
     except Timeout:
         raise DirectoryBusyError(
             f"another process runs a node in {directory}", remedy=f"stop it, or choose another {label}"
         ) from None
-    try:
-        yield
-    finally:
-        lock.release()
 
 
 @contextlib.contextmanager
 def _published(path: Path, text: str) -> Iterator[None]:
     """Write an owner-only file for local clients and remove it on exit. A crash leaves a stale file."""
-    filesystem.remove(path)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
-        file.write(text)
+    filesystem.write_private(path, text.encode("ascii"))
     try:
         yield
     finally:

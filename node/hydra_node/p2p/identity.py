@@ -114,8 +114,14 @@ class Identity:
             IdentityFileUnusableError: The file cannot be created or loaded.
         """
         if not path.exists():
-            key = Ed25519PrivateKey.generate()
-            _create_exclusively(path, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+            pem = Ed25519PrivateKey.generate().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+            try:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                with contextlib.suppress(FileExistsError):  # another process has won the race, and its key stays
+                    create_private(path, pem)
+            except OSError as error:
+                what = f"cannot create a file in {path.parent} ({error.strerror})"
+                raise IdentityFileUnusableError(what, remedy="choose a writable directory") from error
         return cls.load(path)
 
     @classmethod
@@ -161,15 +167,3 @@ class Identity:
     def private_key(self) -> Ed25519PrivateKey:
         """Return the private key, for the TLS certificate."""
         return self._key
-
-
-def _create_exclusively(path: Path, content: bytes) -> None:
-    """Create `path` atomically, keeping the existing file if another process wins the race."""
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with contextlib.suppress(FileExistsError):
-            create_private(path, content)
-    except OSError as error:
-        raise IdentityFileUnusableError(
-            f"cannot create a file in {path.parent} ({error.strerror})", remedy="choose a writable directory"
-        ) from error

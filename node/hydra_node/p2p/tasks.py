@@ -9,8 +9,8 @@ wrap errors in an ExceptionGroup, so the body of `async with PeerNode.start(...)
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Coroutine, Iterable
+from typing import Any, Self, TypeVar
 
 from hydra_node.system.threads import ShrinkingPool
 
@@ -25,6 +25,12 @@ class TaskOwner:
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work` until it finishes or the owner closes."""
@@ -80,17 +86,13 @@ MAX_THREADS = 64
 """Threads for `asyncio.to_thread`. A few long transfers would occupy the default of cores + 4 and stall the node."""
 
 
-def _factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    try:
-        import uvloop
-    except ImportError:
-        # uvloop does not support Windows.
-        return None
-    return uvloop.new_event_loop
-
-
 def run(main: Coroutine[Any, Any, _T]) -> _T:
     """Run a coroutine like `asyncio.run`, on uvloop if available."""
-    with asyncio.Runner(loop_factory=_factory()) as runner:
+    loop_factory = None
+    with contextlib.suppress(ImportError):  # uvloop does not support Windows
+        import uvloop
+
+        loop_factory = uvloop.new_event_loop
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
         runner.get_loop().set_default_executor(ShrinkingPool(MAX_THREADS, "asyncio"))
         return runner.run(main)

@@ -3,7 +3,7 @@
 import os
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
@@ -11,8 +11,8 @@ import platformdirs
 import tomlkit
 
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.session.limits import Limits
-from hydra_node.system import filesystem, terminal
+from hydra_node.session.limits import Limits, Priority
+from hydra_node.system import filesystem, priority, terminal
 from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options, options_of
 
 STANDARD_INPUT = Path("-")
@@ -190,3 +190,25 @@ def update(values: Mapping[str, str | None], home: Path | None = None) -> None:
             document[name] = value
     filesystem.private_directory(path.parent)
     filesystem.write_private(path, tomlkit.dumps(document).encode())
+
+
+@dataclass(frozen=True)
+class LimitSource:
+    """Where a trainer's limits come from: its `arguments` unless None, the settings of `home`, and the `defaults`."""
+
+    home: Path
+    arguments: Mapping[str, Any] = field(default_factory=dict)
+    defaults: Limits = field(default_factory=Limits)
+
+    def read(self) -> Limits:
+        """Return the limits that hold now. Raises InvalidConfigError."""
+        texts = current(self.home)
+        settings = {name: parse_setting(name, texts[name]) for name in options_of(Limits) if texts.get(name)}
+        arguments = {name: value for name, value in self.arguments.items() if value is not None}
+        return replace(self.defaults, **(settings | arguments))
+
+
+def apply_priority(home: Path) -> None:
+    """Give this process the priority that the settings of `home` ask for. It should do nothing but train."""
+    if LimitSource(home).read().priority is Priority.LOW:
+        priority.lower()

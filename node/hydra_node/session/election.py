@@ -53,21 +53,17 @@ class ElectionCandidate:
         """
         rank = self._me.record.rank
         caller = asyncio.current_task()
-        tasks = TaskOwner()
         assert caller is not None
         if rank > Rank.COMMAND and sum(each.rank == rank for each in processes(self._folder).values()) > 1:
             raise self._busy()
-        async with self._running:
-            try:
-                tasks.start(self._cancel_on_stop(caller))
-                await self._step()
-                if rank is Rank.EXCLUSIVE:
-                    await self._take_over()
-                else:
-                    tasks.start(self._follow())
-                yield
-            finally:
-                await tasks.close()
+        async with self._running, TaskOwner() as tasks:
+            tasks.start(self._cancel_on_stop(caller))
+            await self._step()
+            if rank is Rank.EXCLUSIVE:
+                await self._take_over()
+            else:
+                tasks.start(self._follow())
+            yield
 
     async def _take_over(self) -> None:
         for _ in range(int(TAKEOVER_SECONDS / POLL_SECONDS)):

@@ -133,18 +133,15 @@ class WalletNode:
         """
         from hydra_node.p2p.node.peer import PeerOptions
 
-        tasks = TaskOwner()
         recovery = Recovery(self.folder, _log_event)
-        async with self._peer(client, options or PeerOptions(relay_limit=0), is_named=is_named) as host:
-            try:
-                if client is not None:
-                    with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
-                        account = client.address if client.sender else self.session.address
-                        perform = self.session.daemon.perform_duties
-                        tasks.start(recovery.run(partial(perform, self.session, host, client, account, on_idle)))
-                yield host
-            finally:
-                await tasks.close()
+        starting = self._peer(client, options or PeerOptions(relay_limit=0), is_named=is_named)
+        async with starting as host, TaskOwner() as tasks:
+            if client is not None:
+                with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
+                    account = client.address if client.sender else self.session.address
+                    perform = self.session.daemon.perform_duties
+                    tasks.start(recovery.run(partial(perform, self.session, host, client, account, on_idle)))
+            yield host
 
     async def serve(
         self, client: ChainClient | None, report: Listener, *, relays: bool, until_idle: bool = False

@@ -85,6 +85,6 @@ async def watch(host: Host, start_guest: StartGuest) -> NoReturn:
         rival = await host.node.rival_addresses()
         if rival:
             async with start_guest() as guest:
-                await require_unused(guest, host.peer_id, rival, host.node.incarnation)
+                await require_unused(guest, host.peer_id, rival, host.node.transport.incarnation)
             # That node is gone. If its clock was ahead, its record would keep peers from finding this one.
             await host.node.publish_addresses()

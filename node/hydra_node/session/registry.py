@@ -80,9 +80,8 @@ class Registration:
 @contextlib.contextmanager
 def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str) -> Iterator[Registration]:
     """List this process in the data directory `folder`. Raises HydraError if another one `serves` something else."""
-    file = (
-        filesystem.private_directory(filesystem.private_directory(folder) / "control") / f"{secrets.token_hex(8)}.json"
-    )
+    control = filesystem.private_directory(filesystem.private_directory(folder) / "control")
+    file = control / f"{secrets.token_hex(8)}.json"
     try:
         with FileLock(file.with_suffix(".lock"), thread_local=False):
             me = Registration(file, ProcessRecord(os.getpid(), rank, unlocked, serves))

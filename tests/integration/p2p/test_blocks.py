@@ -102,7 +102,7 @@ async def test_two_honest_providers_share_the_load(tmp_path: Path) -> None:
     async with peer() as one, peer(one) as two, peer(one) as reader:
         for node in (one, two):
             exchange = BlockExchange(node, store)
-            node._handlers[PROTOCOL] = counted(node._handlers[PROTOCOL], served, node.peer_id)
+            node.transport.handlers[PROTOCOL] = counted(node.transport.handlers[PROTOCOL], served, node.peer_id)
             await exchange.provide(root)
         mine = BlockStore(tmp_path / "mine")
         await fetch_all(BlockExchange(reader, mine), mine, root)

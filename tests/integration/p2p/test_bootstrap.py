@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.bootstrap import bootstrap_problems
+from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import probe
 from tests.support.p2p.peers import address_of, peer
@@ -30,10 +31,14 @@ async def test_each_unusable_peer_gets_its_own_cause(monkeypatch: pytest.MonkeyP
         with socket.create_server(("127.0.0.1", 0)) as gone:
             closed = replace(good, port=gone.getsockname()[1])
         renamed = replace(good, peer_id=Identity.generate().peer_id)
-        assert await bootstrap_problems([renamed, good]) == []
+        assert await check_bootstrap_peer(good) == good
 
         monkeypatch.setattr(probe, "time", SimpleNamespace(time=lambda: time.time() - 3600))
-        refused, impostor, clock = await bootstrap_problems([closed, renamed, good])
-    assert "connection refused" in refused
-    assert f"another peer answered: {first.peer_id}" in impostor
-    assert "clock is 60 minutes behind" in clock
+        causes = {
+            closed: "connection refused",
+            renamed: f"another peer answered: {first.peer_id}",
+            good: "clock is 60 minutes behind",
+        }
+        for address, cause in causes.items():
+            with pytest.raises(PeerError, match=cause):
+                await check_bootstrap_peer(address)

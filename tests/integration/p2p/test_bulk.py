@@ -53,8 +53,8 @@ async def pair(
     async with (
         peer() as target,
         peer(target) as source,
-        BulkTransport.start(target, PROTOCOL, inbox.read, encrypted=encrypted[0]),
-        BulkTransport.start(source, PROTOCOL, Inbox().read, encrypted=encrypted[1], uploads=uploads) as bulk,
+        BulkTransport(target, PROTOCOL, inbox.read, encrypted=encrypted[0]),
+        BulkTransport(source, PROTOCOL, Inbox().read, encrypted=encrypted[1], uploads=uploads) as bulk,
     ):
         yield bulk, target
 
@@ -163,8 +163,8 @@ async def test_interrupted_reader_never_sees_ciphertext() -> None:
         finally:
             ended.set()
 
-    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with BulkTransport.start(target, PROTOCOL, read):
+    async with peer() as target, peer(target) as source, BulkTransport(source, PROTOCOL, Inbox().read) as bulk:
+        async with BulkTransport(target, PROTOCOL, read):
             sending = asyncio.create_task(bulk.send(target.peer_id, b"", b"a" * 16_384_000))
             await asyncio.to_thread(begun.wait, 30)
         shut.set()
@@ -175,7 +175,7 @@ async def test_interrupted_reader_never_sees_ciphertext() -> None:
 
 
 async def test_peer_without_bulk_transport_fails_fast() -> None:
-    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
+    async with peer() as target, peer(target) as source, BulkTransport(source, PROTOCOL, Inbox().read) as bulk:
         for _ in range(2):
             with pytest.raises(PeerUnreachableError):
                 await bulk.send(target.peer_id, b"", b"abc")
@@ -183,14 +183,14 @@ async def test_peer_without_bulk_transport_fails_fast() -> None:
 
 async def test_delivery_resumes_after_reconnect() -> None:
     inbox, identity = Inbox(), Identity.generate()
-    async with peer() as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with peer(source, identity=identity) as target, BulkTransport.start(target, PROTOCOL, inbox.read):
+    async with peer() as source, BulkTransport(source, PROTOCOL, Inbox().read) as bulk:
+        async with peer(source, identity=identity) as target, BulkTransport(target, PROTOCOL, inbox.read):
             await target.request(source.peer_id, "echo/1")
             await bulk.send(target.peer_id, b"", b"before")
         with pytest.raises((PeerUnreachableError, PeerDisconnectedError)):
             while True:
                 await bulk.send(target.peer_id, b"", b"to nobody")
-        async with peer(source, identity=identity) as target, BulkTransport.start(target, PROTOCOL, inbox.read):
+        async with peer(source, identity=identity) as target, BulkTransport(target, PROTOCOL, inbox.read):
             await target.request(source.peer_id, "echo/1")
             await bulk.send(target.peer_id, b"", b"after")
             await until(lambda: len(inbox.got) == 2)
@@ -234,8 +234,8 @@ async def test_blocked_send_ends_on_shutdown() -> None:
     def stuck(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         stop.wait(30)
 
-    async with peer() as target, peer(target) as source, BulkTransport.start(target, PROTOCOL, stuck):
-        async with BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
+    async with peer() as target, peer(target) as source, BulkTransport(target, PROTOCOL, stuck):
+        async with BulkTransport(source, PROTOCOL, Inbox().read) as bulk:
             sending = asyncio.create_task(bulk.send(target.peer_id, b"", bytes(100_000_000)))
             await asyncio.wait([sending], timeout=0.5)
             assert not sending.done()
@@ -250,8 +250,8 @@ async def test_disconnect_fails_all_queued_sends() -> None:
     def stuck(sender: PeerId, header: bytes, payload: InboundPayload) -> None:
         stop.wait(30)
 
-    async with peer() as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with peer(source) as target, BulkTransport.start(target, PROTOCOL, stuck):
+    async with peer() as source, BulkTransport(source, PROTOCOL, Inbox().read) as bulk:
+        async with peer(source) as target, BulkTransport(target, PROTOCOL, stuck):
             await target.request(source.peer_id, "echo/1")
             sending = [asyncio.create_task(bulk.send(target.peer_id, b"", bytes(100_000_000))) for _ in range(3)]
             await asyncio.wait(sending, timeout=0.5)
@@ -329,8 +329,8 @@ def test_closed_reader_is_reported_on_uvloop() -> None:
 
 async def test_fallback_rejects_chunks_after_close() -> None:
     inbox = Inbox()
-    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with BulkTransport.start(target, PROTOCOL, inbox.read):
+    async with peer() as target, peer(target) as source, BulkTransport(source, PROTOCOL, Inbox().read) as bulk:
+        async with BulkTransport(target, PROTOCOL, inbox.read):
             pass
         with pytest.raises(RemoteError, match="UnknownProtocolError"):
             await bulk._fallback.send(target.peer_id, b"", b"abc")
@@ -352,8 +352,8 @@ async def test_ticket_is_single_use_and_requires_its_secret(plain: bool) -> None
     async with (
         peer() as target,
         peer(target) as source,
-        BulkTransport.start(target, PROTOCOL, inbox.read, encrypted=not plain),
-        BulkTransport.start(source, PROTOCOL, inbox.read, encrypted=not plain) as bulk,
+        BulkTransport(target, PROTOCOL, inbox.read, encrypted=not plain),
+        BulkTransport(source, PROTOCOL, inbox.read, encrypted=not plain) as bulk,
     ):
         good, used = await ticket_for(source, target, plain=plain), await ticket_for(source, target, plain=plain)
         await asyncio.to_thread(dial_with_ticket, used)
@@ -370,7 +370,7 @@ async def test_ticket_is_single_use_and_requires_its_secret(plain: bool) -> None
 
 
 async def test_impostor_receiver_is_detected() -> None:
-    async with peer() as target, peer(target) as source, BulkTransport.start(target, PROTOCOL, Inbox().read):
+    async with peer() as target, peer(target) as source, BulkTransport(target, PROTOCOL, Inbox().read):
         ticket = await ticket_for(source, target)
         with socket.create_server(("127.0.0.1", 0)) as other:
             knocking = asyncio.create_task(
@@ -389,7 +389,7 @@ async def test_forwarded_ticket_is_rejected() -> None:
         peer() as target,
         peer(target) as source,
         peer(target) as between,
-        BulkTransport.start(target, PROTOCOL, Inbox().read),
+        BulkTransport(target, PROTOCOL, Inbox().read),
     ):
         answer = await between.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode(False))
         passed_on = msgspec.msgpack.decode(answer.body, type=Ticket).bind(source.peer_id, between.peer_id)
@@ -424,8 +424,8 @@ async def test_sender_blocked_on_full_window_detects_close() -> None:
         begun.set()
         shut.wait(30)
 
-    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with BulkTransport.start(target, PROTOCOL, read):
+    async with peer() as target, peer(target) as source, BulkTransport(source, PROTOCOL, Inbox().read) as bulk:
+        async with BulkTransport(target, PROTOCOL, read):
             sending = asyncio.create_task(bulk.send(target.peer_id, b"", bytes(50_000_000)))
             await asyncio.to_thread(begun.wait, 30)
         shut.set()
@@ -434,7 +434,7 @@ async def test_sender_blocked_on_full_window_detects_close() -> None:
 
 
 async def test_malformed_ticket_request_is_rejected() -> None:
-    async with peer() as target, peer(target) as source, BulkTransport.start(target, PROTOCOL, Inbox().read):
+    async with peer() as target, peer(target) as source, BulkTransport(target, PROTOCOL, Inbox().read):
         with pytest.raises(RemoteError) as caught:
             await source.request(target.peer_id, PROTOCOL, b"\xc1")
     assert caught.value.name == "MalformedFrameError"
@@ -445,7 +445,7 @@ async def test_a_peer_gets_at_most_one_reader_thread(is_banned: bool, threads: i
     async with (
         peer() as target,
         peer(target) as source,
-        BulkTransport.start(target, PROTOCOL, Inbox().read, is_banned=lambda _: is_banned) as bulk,
+        BulkTransport(target, PROTOCOL, Inbox().read, is_banned=lambda _: is_banned) as bulk,
     ):
         with contextlib.ExitStack() as senders:
             for _ in range(10):

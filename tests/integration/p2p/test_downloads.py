@@ -20,7 +20,7 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.exchange import blocks
-from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, Downloads
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
 from hydra_node.p2p.host import API_FILE
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -184,10 +184,9 @@ class Member:
         self.store = BlockStore(folder)
         self.store.read_quota = lambda: quota
         self.exchange = BlockExchange(node, self.store, cap)
-        self.downloads = Downloads(self.store, self.exchange)
 
     async def fetch(self, root: Cid) -> None:
-        reader = FetchingReader(self.store, self.exchange.fetch, self.downloads.fetch_leaves)
+        reader = FetchingReader(self.store, self.exchange.fetch, self.exchange.fetch_leaves)
         async with asyncio.timeout(120):
             await reader.fetch_dag(root)
 
@@ -220,7 +219,7 @@ async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_pa
         root = seed(seeder, data)
         for attacker in attackers:
             seed(attacker, data)
-            attacker.node._handlers[PROTOCOL] = corrupting_handler(attacker.store)
+            attacker.node.transport.handlers[PROTOCOL] = corrupting_handler(attacker.store)
         for member in (seeder, *attackers):
             await member.exchange.provide(root)
         await asyncio.gather(*(member.fetch(root) for member in honest))

@@ -35,7 +35,7 @@ async def check_payload(source: PeerNode, target: PeerNode) -> None:
         if (sender, bytes(payload.read())) == (source.peer_id, PAYLOAD):
             loop.call_soon_threadsafe(got.set)
 
-    async with BulkTransport.start(target, "test/1", read), BulkTransport.start(source, "test/1", read) as bulk:
+    async with BulkTransport(target, "test/1", read), BulkTransport(source, "test/1", read) as bulk:
         await bulk.send(target.peer_id, b"", PAYLOAD)
         async with asyncio.timeout(30):
             await got.wait()

@@ -183,9 +183,7 @@ def test_doctor_notices_double_nat() -> None:
         assert "double NAT" in patient.run(check_network("", [str(relay.address)]))[-1].found
 
 
-def test_doctor_and_log_say_why_no_peer_is_usable(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_doctor_says_why_no_peer_is_usable(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RES_OPTIONS", "timeout:1 attempts:1")
     with internet(Public(), Home()) as (_, (server, home)):
         server.start()
@@ -195,9 +193,8 @@ def test_doctor_and_log_say_why_no_peer_is_usable(
             "connection refused": replace(server.address, port=1),
             "another peer answered": replace(server.address, peer_id=Identity.generate().peer_id),
         }
-        home.start(*causes.values())
+        home.start(causes["timed out"])
         problem = home.run(check_network("", [str(address) for address in causes.values()]))[-1].problem
-        home.wait(lambda: "no bootstrap peer is usable" in caplog.text)
+        home.wait(lambda: "See: hydra-node doctor" in caplog.text)
     for cause in causes:
         assert cause in problem
-        assert cause in caplog.text

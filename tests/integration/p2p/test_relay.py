@@ -42,13 +42,13 @@ async def test_relay_sees_only_ciphertext() -> None:
     secret = os.urandom(64) * 10_000
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         seen: list[bytes] = []
-        serve = middle._handlers[relay.HOP_PROTOCOL]
+        serve = middle.transport.handlers[relay.HOP_PROTOCOL]
 
         async def listening(sender: PeerId, message: Message) -> Message | None:
             seen.append(bytes(message.payload))
             return await serve(sender, message)
 
-        middle._handlers[relay.HOP_PROTOCOL] = listening
+        middle.transport.handlers[relay.HOP_PROTOCOL] = listening
         await only_through(middle, far, near)
         answers = await asyncio.gather(
             near.request(far.peer_id, "echo/1", b"a", secret), near.request(far.peer_id, "echo/1", b"b", secret)
@@ -67,12 +67,12 @@ async def test_transfers_in_progress_survive_the_move_off_the_relay() -> None:
     async with peer() as far, peer() as near:
         async with peer(options=PeerOptions(relay_limit=8e6)) as middle:
             await far.connect(address_of(middle))
-            connection = await near._transport.connect(far.peer_id, [address_of(middle).circuit_to(far.peer_id)])
+            connection = await near.transport.connect(far.peer_id, [address_of(middle).circuit_to(far.peer_id)])
             echoes = asyncio.gather(
                 near.request(far.peer_id, "echo/1", b"", payload), far.request(near.peer_id, "echo/1", b"", payload)
             )
             await until(lambda: middle.relay.bytes_relayed > 200_000)
-            await near._transport.move_to_any(connection, [address_of(far)])
+            await near.transport.move_to_any(connection, [address_of(far)])
             assert all(echo.payload == payload for echo in await echoes)
             assert middle.relay.bytes_relayed < 2 * len(payload)
         await until(lambda: middle.peer_id not in near.peers)
@@ -112,8 +112,8 @@ async def test_bulk_uses_fallback_over_relay() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
         async with (
-            BulkTransport.start(far, "test/payloads", keep),
-            BulkTransport.start(near, "test/payloads", lambda *_: None) as bulk,
+            BulkTransport(far, "test/payloads", keep),
+            BulkTransport(near, "test/payloads", lambda *_: None) as bulk,
             asyncio.TaskGroup() as tasks,
         ):
             outbox = SendQueue(near, "test/1", bulk, tasks, codec=Fp32(), on_unreachable=lambda peer: None)
@@ -124,7 +124,7 @@ async def test_bulk_uses_fallback_over_relay() -> None:
 
 async def test_relay_redirecting_to_an_impostor_is_detected() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near, peer(middle) as impostor:
-        serve = middle._handlers[relay.HOP_PROTOCOL]
+        serve = middle.transport.handlers[relay.HOP_PROTOCOL]
 
         async def diverting(sender: PeerId, message: Message) -> Message | None:
             routing = relay.decode(message)
@@ -132,11 +132,11 @@ async def test_relay_redirecting_to_an_impostor_is_detected() -> None:
             header = msgspec.msgpack.encode(relay.RelayHeader(to, routing.circuit, routing.number))
             return await serve(far.peer_id if sender == impostor.peer_id else sender, Message(header, message.payload))
 
-        middle._handlers[relay.HOP_PROTOCOL] = diverting
+        middle.transport.handlers[relay.HOP_PROTOCOL] = diverting
         await only_through(middle, far, near)
         await impostor.request(middle.peer_id, "echo/1")
         with pytest.raises(PeerUnreachableError, match="another peer answered"):
-            await near._transport.connect(far.peer_id, near._peerstore.get(far.peer_id))
+            await near.transport.connect(far.peer_id, near._peerstore.get(far.peer_id))
         assert far.peer_id not in near.peers
         assert near.peer_id not in impostor.peers
 
@@ -145,11 +145,11 @@ async def test_relay_refusals_are_reported() -> None:
     async with peer() as middle, peer(options=PeerOptions(relay_limit=0)) as unwilling, peer(middle) as near:
         stranger = PeerId("12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA")
         with pytest.raises(PeerUnreachableError, match="not connected to this relay"):
-            await near._transport.connect(stranger, [address_of(middle).circuit_to(stranger)])
+            await near.transport.connect(stranger, [address_of(middle).circuit_to(stranger)])
         async with peer(unwilling) as far:
             await far.request(unwilling.peer_id, "echo/1")
             with pytest.raises(PeerUnreachableError, match="relaying is disabled"):
-                await near._transport.connect(far.peer_id, [address_of(unwilling).circuit_to(far.peer_id)])
+                await near.transport.connect(far.peer_id, [address_of(unwilling).circuit_to(far.peer_id)])
 
 
 async def test_relay_shutdown_disconnects_both_ends() -> None:
@@ -204,7 +204,7 @@ async def test_responses_carry_nothing_past_the_limit() -> None:
         return Message(bytes(60_000), bytes(1_000_000))
 
     async with peer(options=PeerOptions(relay_limit=1000)) as middle, peer(middle) as far, peer(middle) as near:
-        far._handlers[relay.STOP_PROTOCOL] = stuffed
+        far.transport.handlers[relay.STOP_PROTOCOL] = stuffed
         await far.connect(address_of(middle))
         header = msgspec.msgpack.encode(relay.RelayHeader(far.peer_id, bytes(16), 0))
         response = await near.request(middle.peer_id, relay.HOP_PROTOCOL, header)
@@ -222,16 +222,16 @@ async def test_a_stranger_cannot_hold_all_circuits(victim_dials: bool, monkeypat
                 await stranger.request(middle.peer_id, relay.HOP_PROTOCOL, header)
 
         for each in (victim, honest, stranger):
-            each._transport.on_relayed = None
+            each.transport.on_relayed = None
             await each.connect(address_of(middle))
         await open_circuits()
         near, far = (victim, honest) if victim_dials else (honest, victim)
-        connection = await near._transport.connect(far.peer_id, [address_of(middle).circuit_to(far.peer_id)])
+        connection = await near.transport.connect(far.peer_id, [address_of(middle).circuit_to(far.peer_id)])
         if victim_dials:
             await open_circuits()
         assert (await connection.request("echo/1", Message(b"x"), TIMEOUT)).body == b"x"
         assert connection.relay == middle.peer_id
-        assert len(victim._transport.tunnels._endpoints) == relay.MAX_TUNNELS + victim_dials
+        assert len(victim.transport.tunnels._endpoints) == relay.MAX_TUNNELS + victim_dials
 
 
 async def test_a_flood_of_circuits_does_not_cut_a_contributor_off(
@@ -270,7 +270,7 @@ async def test_many_identities_get_one_turn_at_the_uplink(tmp_path: Path, is_rel
                 await sybil.connect(address_of(validator).circuit_to(contributor.peer_id))
             else:
                 await sybil.connect(address_of(contributor))
-                contributor._transport._connections[sybil.peer_id].host = f"9.9.9.{index}"
+                contributor.transport._connections[sybil.peer_id].host = f"9.9.9.{index}"
 
         uploads = BlockExchange(contributor, BlockStore(tmp_path), upload_limit=1000).uploads
         served: list[PeerNode] = []

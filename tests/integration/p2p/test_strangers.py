@@ -37,7 +37,7 @@ async def test_all_strangers_share_one_allowance_and_delay_nobody_else(tmp_path:
             node = await stack.enter_async_context(peer())
             await trainer.connect(address_of(node))
             await trainer.request(node.peer_id, "echo/1")
-            trainer._transport._connections[node.peer_id].host = host
+            trainer.transport._connections[node.peer_id].host = host
             return node
 
         async def download(node: PeerNode) -> bytes:

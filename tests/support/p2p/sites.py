@@ -45,7 +45,7 @@ class Site:
         node = PeerNode.start(Identity.generate(), host, port, bootstrap, options=PeerOptions(**options))
         self.node = self.run(self._running.enter_async_context(node))
         self.node.handle("echo/1", echo)
-        bulk = BulkTransport.start(self.node, "test/1", lambda _, __, data: self._sizes.put(len(data.read())))
+        bulk = BulkTransport(self.node, "test/1", lambda _, __, data: self._sizes.put(len(data.read())))
         self.bulk = self.run(self._running.enter_async_context(bulk))
 
     def stop(self) -> None:

@@ -17,13 +17,13 @@ from hydra_node.daemon import activity, governor, saved_password
 from hydra_node.daemon.__main__ import Service
 from hydra_node.daemon.activity import Activity, TrainerState
 from hydra_node.daemon.enrollment import Enrollment
-from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.training import limit_source
 from hydra_node.events import Joined, Notice, Topic
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 from hydra_node.runner import disk
 from hydra_node.session import config
+from hydra_node.session.config import LimitSource
 from hydra_node.session.limits import TimeRange
 from hydra_node.session.registry import Rank, register
 from tests.support.sessions import node_in

@@ -231,7 +231,7 @@ class Collective:
         self._log_context = copy_context()
         undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
         self._loop = asyncio.get_running_loop()
-        payloads = BulkTransport.start(
+        payloads = BulkTransport(
             self._node,
             f"{self._protocol}/payloads",
             self._read,

@@ -7,8 +7,8 @@ import typer
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.groups import WITH_ANNOUNCE
 from hydra_node.client.client import Client
-from hydra_node.daemon.limits import apply_priority
 from hydra_node.errors import InvalidOptionError
+from hydra_node.session.config import apply_priority
 from hydra_node.session.limits import Limits
 
 

@@ -1,6 +1,6 @@
 """Transfer of large payloads over dedicated connections or, failing that, over the control connection.
 
-    async with BulkTransport.start(node, "gradients/1", reader) as bulk:
+    async with BulkTransport(node, "gradients/1", reader) as bulk:
         await bulk.send(peer, header, payload)
 
 `reader(sender, header, payload)` runs on one thread per sender and reads directly into the destination buffer. The
@@ -23,7 +23,7 @@ import socket
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -200,7 +200,7 @@ class _Channel:
 
 
 class BulkTransport:
-    """The bulk connections of one protocol on one node. Create it with `start`."""
+    """The bulk connections of one protocol on one node. It runs for the duration of an `async with` block."""
 
     def __init__(
         self,
@@ -208,12 +208,12 @@ class BulkTransport:
         protocol: str,
         reader: Reader,
         *,
-        encrypted: bool,
-        uploads: UploadScheduler,
-        is_banned: Callable[[PeerId], bool],
+        encrypted: bool = True,
+        uploads: UploadScheduler | None = None,
+        is_banned: Callable[[PeerId], bool] = lambda peer: False,
     ) -> None:
         self._is_banned = is_banned
-        self._uploads = uploads
+        self._uploads = uploads or UploadScheduler()
         self._node = node
         self._protocol = protocol
         self._reader = reader
@@ -221,37 +221,22 @@ class BulkTransport:
         self._channels: dict[PeerId, _Channel] = {}
         self._tickets = FIFOCache[bytes, tuple[PeerId, Ticket]](MAX_TICKETS)
         self._receivers: dict[BulkReceiver, PeerId] = {}  # each thread removes its own entry, so iterate over a copy
-        self._fallback = BulkFallback(node, f"{protocol}/fallback", self._start_receiver, uploads)
+        self._fallback = BulkFallback(node, f"{protocol}/fallback", self._start_receiver, self._uploads)
         self._port = 0
 
-    @classmethod
-    @contextlib.asynccontextmanager
-    async def start(
-        cls,
-        node: PeerNode,
-        protocol: str,
-        reader: Reader,
-        *,
-        encrypted: bool = True,
-        uploads: UploadScheduler | None = None,
-        is_banned: Callable[[PeerId], bool] = lambda peer: False,
-    ) -> AsyncIterator[Self]:
-        """Run the transport for the duration of an `async with` block.
-
-        Encryption is off only if both ends pass `encrypted=False`, which is meant for trusted private networks.
-        `uploads` limits the rate of sends. Connections from a peer that `is_banned` are closed unread.
-        """
-        bulk = cls(
-            node, protocol, reader, encrypted=encrypted, uploads=uploads or UploadScheduler(), is_banned=is_banned
-        )
-        listener = Listener(bulk._authenticate)
+    async def __aenter__(self) -> Self:
+        listener = Listener(self._authenticate)
         async with contextlib.AsyncExitStack() as stack:
-            stack.callback(bulk._close)
+            stack.callback(self._close)
             stack.push_async_callback(listener.close)
-            bulk._port = listener.open(node.host, 0)
-            stack.callback(node.handle(protocol, bulk._issue_ticket))
-            stack.callback(node.on_disconnect(bulk._disconnected))
-            yield bulk
+            self._port = listener.open(self._node.host, 0)
+            stack.callback(self._node.handle(self._protocol, self._issue_ticket))
+            stack.callback(self._node.on_disconnect(self._disconnected))
+            self._running = stack.pop_all()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._running.aclose()
 
     async def send(self, peer: PeerId, header: bytes, *payload: Buffer) -> None:
         """Send a message, preserving per-peer order, and return once the kernel has accepted it.

@@ -246,7 +246,7 @@ class Bootstrapper:
             isolated = not self._table.contacts()
             if isolated and entries and not warned:
                 listed = ", ".join(f"{host}:{port}" for host, port in list(dict.fromkeys(entries))[:4])
-                log.warning("no bootstrap peer has responded yet (%s); retrying", listed)
+                log.warning("no bootstrap peer has responded yet (%s); retrying. See: hydra-node doctor", listed)
                 warned = True
             elif warned and not isolated:
                 log.warning("a peer responded; connected to the network")

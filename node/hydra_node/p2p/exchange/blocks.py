@@ -93,6 +93,7 @@ class BlockExchange:
         self._recent: list[PeerId] = []  # the peers that last delivered a block, latest first
         self._provided: Counter[Cid] = Counter()
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._download_locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
         self._rotation = itertools.count()
         self._serving = HandlerThreads(PROTOCOL, node.subnet, threads=8, share=4)
         node.handle(PROTOCOL, self._serve)
@@ -146,6 +147,12 @@ class BlockExchange:
                     tasks.create_task(self._fetch_one(cid, timeout))
         except ExceptionGroup as group:
             raise first_error(group) from group
+
+    async def fetch_leaves(self, root: Cid, leaves: Sequence[Cid]) -> None:
+        """Store as many of the leaves under `root` as peers readily deliver. Raises only the store's own errors."""
+        async with self._download_locks.setdefault(root, asyncio.Lock()):
+            missing = await to_store_thread(self._store.missing, leaves)
+            await _Download(self._store, self, root).run(missing)
 
     async def _fetch_one(self, cid: Cid, timeout: float | None) -> None:
         limit = FETCH_SECONDS if timeout is None else timeout
@@ -401,21 +408,6 @@ MAX_REFUSALS = 20
 """Refusals in a row after which a source gives up its place."""
 PAUSE_SECONDS = 0.02
 """The pause after a refusal, which grows with each further one."""
-
-
-class Downloads:
-    """A node's downloads, one at a time for each file."""
-
-    def __init__(self, store: BlockStore, exchange: BlockExchange) -> None:
-        self._store = store
-        self._exchange = exchange
-        self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
-
-    async def fetch_leaves(self, root: Cid, leaves: Sequence[Cid]) -> None:
-        """Store as many of the leaves under `root` as peers readily deliver. Raises only the store's own errors."""
-        async with self._locks.setdefault(root, asyncio.Lock()):
-            missing = await to_store_thread(self._store.missing, leaves)
-            await _Download(self._store, self._exchange, root).run(missing)
 
 
 class _Download:

@@ -1,32 +1,9 @@
-"""Find out why a node cannot join through a bootstrap peer. The log and `hydra-node doctor` report the result."""
-
-from collections.abc import Callable, Iterable
+"""Find out why a node cannot join through a bootstrap peer. `hydra-node doctor` reports the result."""
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dht.records import CLOCK_SKEW
 from hydra_node.p2p.errors import PeerError, PeerUnreachableError
-from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.probe import probe
-
-
-async def bootstrap_problems(
-    entries: Iterable[PeerAddress], is_connected: Callable[[PeerId], object] = lambda _: False
-) -> list[str]:
-    """Return what is wrong with each bootstrap peer, or nothing if one of them is usable.
-
-    A peer that `is_connected` need not answer at its address: a host may be behind a proxy, or may have moved.
-    """
-    problems = []
-    for entry in entries:
-        try:
-            await check_bootstrap_peer(entry)
-        except PeerError as error:
-            if isinstance(error, PeerUnreachableError) and is_connected(entry.peer_id):
-                return []
-            problems.append(str(error))
-        else:
-            return []
-    return problems
 
 
 async def check_bootstrap_peer(entry: PeerAddress) -> PeerAddress:

@@ -12,7 +12,7 @@ from typing import Self
 import msgspec
 
 from hydra_node.p2p.address import PeerAddress, is_loopback, is_name, is_public, is_routable
-from hydra_node.p2p.admission import MemberFilter, Membership
+from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.dht.messages import node_id_of
 from hydra_node.p2p.dht.records import PEER_PREFIX, Record
 from hydra_node.p2p.dht.service import STATE_FILE, Dht
@@ -21,7 +21,6 @@ from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.nat.reachability import DIAL_BACK_PROTOCOL, Reachability
 from hydra_node.p2p.nat.upgrade import PUNCH_PROTOCOL, REVERSE_PROTOCOL, Upgrader
 from hydra_node.p2p.node import member_list
-from hydra_node.p2p.node.bootstrap import bootstrap_problems
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.connection import Connection, Handler
@@ -32,7 +31,6 @@ from hydra_node.p2p.transport.peerstore import (
     PEERSTORE_FILE,
     PeerStore,
     parse_addresses,
-    read_addresses,
     read_state,
     save_state,
 )
@@ -45,8 +43,6 @@ log = logging.getLogger(__name__)
 
 
 PEER_TTL = 3600.0
-SAVE_INTERVAL = 30.0
-DIAGNOSIS_INTERVAL = 30.0
 MAX_RELAY_CANDIDATES = 32
 RELAY_SPEED = 2e6  # bytes per second that a peer relays for others, by default
 BLOCKS_PROTOCOL = "blocks/1"
@@ -78,28 +74,31 @@ class PeerOptions:
 class PeerNode:
     """A peer that sends and serves requests by peer ID and takes part in the DHT. Create it with `start`."""
 
-    _reachability: Reachability  # once the port is bound
+    reachability: Reachability  # once the port is bound
 
     def __init__(
         self, identity: Identity, bootstrap: Iterable[PeerAddress], state_dir: Path | None, options: PeerOptions
     ):
         self.identity = identity
+        self.peer_id = identity.peer_id
+        self.client_mode = options.client_mode
         self.host = "127.0.0.1"
         """The bound IP address; 0.0.0.0 or :: for all interfaces."""
         self.address: PeerAddress | None = None
         self.partners: frozenset[PeerId] = frozenset()
         """The peers that are never treated as strangers, wherever they connect from."""
         self.stranger_uploads = UploadScheduler(options.stranger_limit, self.origin)
-        self._options = options
+        self._advertise = options.advertise
         self._bootstrap = list(bootstrap)
         self._extra_bootstrap: Sequence[PeerAddress] = ()
         self._state_dir = state_dir
-        self._peerstore = PeerStore()
-        self._transport = Transport(identity, self._peerstore, options.membership)
-        self._handlers = self._transport.handlers
-        self.relay = Relay(
-            self._transport.connection, options.relay_limit, self.origin, self._transport.charge_handshake
-        )
+        if state_dir is not None:
+            state_dir.mkdir(parents=True, exist_ok=True)
+        self._peerstore = PeerStore(state_dir / PEERSTORE_FILE if state_dir else None)
+        self._peerstore.add(self._bootstrap)
+        self.transport = Transport(identity, self._peerstore, options.membership)
+        self.admission = self.transport.admission
+        self.relay = Relay(self.transport.connection, options.relay_limit, self.origin, self.transport.charge_handshake)
         entries = [(entry.host, entry.port) for entry in self._bootstrap]
         if options.membership is not None:
             # The host is the only node of the DHT. Requests take the connection to it, wherever that leads, so the
@@ -134,66 +133,38 @@ class PeerNode:
         """
         node = cls(identity, bootstrap, state_dir, options or PeerOptions())
         node.handle(relay.HOP_PROTOCOL, node.relay.serve)
-        node.handle(relay.STOP_PROTOCOL, node._transport.tunnels.on_message)
-        node._load_peerstore()
+        node.handle(relay.STOP_PROTOCOL, node.transport.tunnels.on_message)
 
         async with contextlib.AsyncExitStack() as stack:
-            tasks = TaskOwner()
-            stack.callback(node._save_peerstore)
-            stack.push_async_callback(node._transport.close)
-            stack.push_async_callback(tasks.close)
-            node.dht.fall_back_to(node._transport, tasks)
+            stack.callback(node._peerstore.save)
+            stack.push_async_callback(node.transport.close)
+            tasks = await stack.enter_async_context(TaskOwner())
+            node.dht.fall_back_to(node.transport, tasks)
             node._learn_members(tasks)
             await node._bind(stack, host, port)
-            tasks.start(node._explain_isolation())
-            tasks.start(node._transport.keep_alive())
+            tasks.start(node.transport.keep_alive())
             tasks.start(node.dht.run())
-            tasks.start(node._save_loop())
+            tasks.start(node._peerstore.keep_saving())
             tasks.start(node.relay.report())
-            if not is_loopback(node._options.advertise or host):
-                await stack.enter_async_context(node._traversing_nat())
+            if not is_loopback(node._advertise or host):
+                await node._traverse_nat(stack)
             yield node
-
-    @property
-    def peer_id(self) -> PeerId:
-        """This node's peer ID."""
-        return self.identity.peer_id
-
-    @property
-    def client_mode(self) -> bool:
-        """Whether this node advertises no addresses or content (see `PeerOptions`)."""
-        return self._options.client_mode
-
-    @property
-    def admission(self) -> MemberFilter | None:
-        """The members of this node's hosted network, or None if anybody may connect."""
-        return self._transport.admission
-
-    @property
-    def transport(self) -> Transport:
-        """The node's connections and its port."""
-        return self._transport
 
     @property
     def peers(self) -> tuple[PeerId, ...]:
         """The currently connected peers."""
-        return self._transport.peers
-
-    @property
-    def reachability(self) -> Reachability:
-        """What this node knows about how others can reach it."""
-        return self._reachability
+        return self.transport.peers
 
     def remote_host(self, peer_id: PeerId) -> str:
         """Return the IP address of a peer, or "" unless it is connected without a relay."""
-        return self._transport.host_of(peer_id)
+        return self.transport.host_of(peer_id)
 
     def subnet(self, peer_id: PeerId) -> str:
         """Return the subnet under which a peer counts toward limits, or on a hosted network its member.
 
         The result is "" for a peer that is not connected, or whose subnet a relay hides.
         """
-        return self._transport.owner_of(peer_id)
+        return self.transport.owner_of(peer_id)
 
     def origin(self, peer_id: PeerId) -> str:
         """Return the name under which a peer takes turns: its `subnet`, or its own ID if it runs on this machine."""
@@ -213,7 +184,7 @@ class PeerNode:
 
     def bytes_received(self, peer_id: PeerId) -> int:
         """Return the bytes received on the current connection to a peer, including incomplete messages."""
-        connection = self._transport.connection(peer_id)
+        connection = self.transport.connection(peer_id)
         return connection.bytes_received if connection else 0
 
     def handle(self, protocol: str, handler: Handler) -> Callable[[], None]:
@@ -229,12 +200,12 @@ class PeerNode:
         Raises:
             ValueError: The protocol already has a handler.
         """
-        if protocol in self._handlers:
+        if protocol in self.transport.handlers:
             raise ValueError(f"protocol {protocol!r} already has a handler")
-        self._handlers[protocol] = handler
+        self.transport.handlers[protocol] = handler
 
         def unregister() -> None:
-            self._handlers.pop(protocol, None)
+            self.transport.handlers.pop(protocol, None)
 
         return unregister
 
@@ -274,11 +245,11 @@ class PeerNode:
 
     def on_disconnect(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
         """Call `callback(peer_id)` whenever a connection closes, and return a function that unregisters it."""
-        return self._transport.on_disconnect(callback)
+        return self.transport.on_disconnect(callback)
 
     async def connect(self, address: PeerAddress) -> None:
         """Dial `address` without the DHT, unless its peer is connected. Raises PeerUnreachableError."""
-        await self._transport.connect(address.peer_id, await address.resolve())
+        await self.transport.connect(address.peer_id, await address.resolve())
 
     def add_addresses(self, addresses: Iterable[PeerAddress]) -> None:
         """Add `addresses` to the peer store."""
@@ -298,15 +269,10 @@ class PeerNode:
         self._peerstore.add(reversed(own))
         return own
 
-    @property
-    def incarnation(self) -> bytes:
-        """Random bytes that tell this run from any other with the same key."""
-        return self._transport.incarnation
-
     async def incarnation_at(self, peer_id: PeerId, addresses: Sequence[PeerAddress]) -> bytes | None:
         """Dial a peer, and return the `incarnation` of the node that proves to have its key, or None if none does."""
         try:
-            return (await self._transport.connect(peer_id, addresses)).dialed
+            return (await self.transport.connect(peer_id, addresses)).dialed
         except PeerUnreachableError as error:
             log.debug("%s", error)
             return None
@@ -318,7 +284,7 @@ class PeerNode:
 
     async def publish_addresses(self) -> None:
         """Publish this node's current addresses in the DHT, in place of any earlier record."""
-        texts = [str(address) for address in self._transport.addresses]
+        texts = [str(address) for address in self.transport.addresses]
         await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
 
     def _addresses_in(self, records: Iterable[Record], peer_id: PeerId) -> list[PeerAddress]:
@@ -340,7 +306,7 @@ class PeerNode:
             self.handle(member_list.PROTOCOL, partial(member_list.serve, admission))
         else:
             host_addresses = [each for each in self._bootstrap if each.peer_id == admission.membership.host]
-            tasks.start(member_list.follow(admission, self._transport, self._peerstore, host_addresses))
+            tasks.start(member_list.follow(admission, self.transport, self._peerstore, host_addresses))
 
     def _is_on_internet(self) -> bool:
         hosts = [*(contact.host for contact in self.dht.contacts), *map(self.remote_host, self.peers)]
@@ -361,55 +327,51 @@ class PeerNode:
             save_state(port_file, chosen)
         self.host = host
         bound = PeerAddress(host, chosen, self.peer_id)
-        self._reachability = Reachability(self._transport, bound, self._options.advertise, relays=self.relay.enabled)
-        self.handle(DIAL_BACK_PROTOCOL, self._reachability.serve)
-        own = self._reachability.own_addresses()
+        self.reachability = Reachability(self.transport, bound, self._advertise, relays=self.relay.enabled)
+        self.handle(DIAL_BACK_PROTOCOL, self.reachability.serve)
+        own = self.reachability.own_addresses()
         self.address = own[0]
-        if self._options.client_mode:
+        if self.client_mode:
             self.dht.set_server_mode(False)
-            return
-        await self._publish(own, dialable=True)
+        else:
+            await self._publish(own, dialable=True)
 
     async def _bind_first(self, stack: contextlib.AsyncExitStack, host: str, ports: list[int]) -> int:
         for port in ports:
             try:
-                chosen = self._transport.listener.open(host, port)
+                chosen = self.transport.listener.open(host, port)
                 await stack.enter_async_context(self.dht.open(host, chosen))
                 return chosen
             except PortUnavailableError as error:
                 failure = error
-                await self._transport.listener.close()
+                await self.transport.listener.close()
         raise failure
 
     async def _publish(self, addresses: list[PeerAddress], dialable: bool) -> None:
         """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
-        self._transport.addresses = addresses
+        self.transport.addresses = addresses
         self.dht.set_server_mode(dialable)
         await self.publish_addresses()
 
-    @contextlib.asynccontextmanager
-    async def _traversing_nat(self) -> AsyncIterator[None]:
-        """Stay reachable, and move relayed connections to direct paths."""
-        tasks = TaskOwner()
-        upgrader = Upgrader(self._transport, self._reachability, tasks)
-        async with contextlib.AsyncExitStack() as stack:
-            stack.push_async_callback(self._reachability.mapping.remove)
-            stack.push_async_callback(tasks.close)
-            stack.callback(self.handle(REVERSE_PROTOCOL, upgrader.serve_reverse))
-            stack.callback(self.handle(PUNCH_PROTOCOL, upgrader.serve_punch))
-            stack.callback(self.on_disconnect(self._reachability.disconnected))
-            self._transport.on_relayed = upgrader.lead
-            if not self.client_mode:
-                tasks.start(self._reachability.run(self._observer_candidates, self._publish))
-            yield
+    async def _traverse_nat(self, stack: contextlib.AsyncExitStack) -> None:
+        """Stay reachable, and move relayed connections to direct paths, until `stack` closes."""
+        stack.push_async_callback(self.reachability.mapping.remove)
+        tasks = await stack.enter_async_context(TaskOwner())
+        upgrader = Upgrader(self.transport, self.reachability, tasks)
+        stack.callback(self.handle(REVERSE_PROTOCOL, upgrader.serve_reverse))
+        stack.callback(self.handle(PUNCH_PROTOCOL, upgrader.serve_punch))
+        stack.callback(self.on_disconnect(self.reachability.disconnected))
+        self.transport.on_relayed = upgrader.lead
+        if not self.client_mode:
+            tasks.start(self.reachability.run(self._observer_candidates, self._publish))
 
     async def _observer_candidates(self) -> list[PeerAddress]:
         """Return addresses that may be dialable. Bootstrap peers come first, to spare the uplinks of volunteers."""
         found: list[PeerAddress] = []
         for entry in self._bootstrap:
-            with contextlib.suppress(PeerError):  # `_explain_isolation` reports it
+            with contextlib.suppress(PeerError):  # `hydra-node doctor` reports it
                 found += await entry.resolve()
-        found += [report.at for report in self._reachability.reports]
+        found += [report.at for report in self.reachability.reports]
         found += self._extra_bootstrap
         recent = self._peerstore.peers()[:MAX_RELAY_CANDIDATES]  # older ones have mostly left, and would time out
         servers = {contact.node_id: contact.address for contact in self.dht.contacts}
@@ -417,39 +379,22 @@ class PeerNode:
         found += [PeerAddress(*servers[node_id_of(peer)], peer) for peer in peers if node_id_of(peer) in servers]
         for peer in peers:
             # The private addresses of a remote peer would lead into this node's own network.
-            claimed = self._transport.direct_addresses(peer)
+            claimed = self.transport.direct_addresses(peer)
             found += [each for each in claimed if is_public(each.host) or each.host == self.remote_host(peer)]
         return [
             address for address in dict.fromkeys(found) if address.relay is None and address.peer_id != self.peer_id
         ]
 
-    async def _explain_isolation(self) -> None:
-        """Log what is wrong if no bootstrap peer is usable: at the start, and whenever the node has no contacts."""
-        await self.dht.wait_first_attempt()
-        # Contacts do not prove that all is well, because the DHT answers despite a wrong peer ID or clock.
-        in_doubt = not is_loopback(self.host)
-        logged: list[str] = []
-        while True:
-            if in_doubt or not self.dht.contacts:
-                problems = await bootstrap_problems(
-                    [*self._bootstrap, *self._extra_bootstrap], self._transport.connection
-                )
-                if problems and problems != logged:
-                    log.warning("no bootstrap peer is usable: %s", "; ".join(problems))
-                logged = problems
-                in_doubt = False
-            await asyncio.sleep(DIAGNOSIS_INTERVAL)
-
     async def _connected(self, peer_id: PeerId, timeout: float) -> Connection:
         """Return the existing connection to a peer, or the first one that either side establishes."""
-        connection = self._transport.connection(peer_id)
+        connection = self.transport.connection(peer_id)
         if connection is not None:
             return connection
         dialing = asyncio.create_task(self._connect(peer_id))
-        inbound = asyncio.create_task(self._transport.wait_connected(peer_id, timeout))
+        inbound = asyncio.create_task(self.transport.wait_connected(peer_id, timeout))
         try:
             await asyncio.wait([dialing, inbound], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-            connection = self._transport.connection(peer_id)
+            connection = self.transport.connection(peer_id)
             if connection is not None:
                 return connection
             if dialing.done():
@@ -469,39 +414,19 @@ class PeerNode:
         failure: PeerUnreachableError | None = None
         if known:
             try:
-                return await self._transport.connect(peer_id, known)
+                return await self.transport.connect(peer_id, known)
             except PeerUnreachableError as error:
                 failure = error
         fresh = [address for address in await self.resolve(peer_id) if address not in known]
         if failure is not None and not fresh:
             raise failure
         if not fresh and self.admission is None:  # on a hosted network, the host's relay needs no address
-            fresh = list(await self._await_address(peer_id))
-        return await self._transport.connect(peer_id, fresh)
-
-    async def _await_address(self, peer_id: PeerId) -> Sequence[PeerAddress]:
-        """Poll for the addresses of a peer that may have just started and not yet published them."""
-        for delay in _RESOLVE_DELAYS:
-            await asyncio.sleep(delay)
-            found = self._peerstore.get(peer_id) or await self.resolve(peer_id)
-            if found:
-                return found
-        return ()
-
-    async def _save_loop(self) -> None:
-        while True:
-            await asyncio.sleep(SAVE_INTERVAL)
-            self._save_peerstore()
-
-    def _load_peerstore(self) -> None:
-        if self._state_dir is not None:
-            self._state_dir.mkdir(parents=True, exist_ok=True)
-            self._peerstore.add(read_addresses(self._state_dir / PEERSTORE_FILE))
-        self._peerstore.add(self._bootstrap)
-
-    def _save_peerstore(self) -> None:
-        if self._state_dir is not None:
-            save_state(self._state_dir / PEERSTORE_FILE, self._peerstore.multiaddrs())
+            for delay in _RESOLVE_DELAYS:  # the peer may have just started, and not yet published its addresses
+                await asyncio.sleep(delay)
+                fresh = list(self._peerstore.get(peer_id)) or await self.resolve(peer_id)
+                if fresh:
+                    break
+        return await self.transport.connect(peer_id, fresh)
 
 
 def _require_same_release(connection: Connection, protocol: str) -> None:

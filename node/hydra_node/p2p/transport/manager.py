@@ -244,7 +244,8 @@ class Transport:
             proof = await handshake.read(tls, handshake.Proof)
             try:
                 peer_id, addresses = handshake.check(proof, fingerprint(self._certificate), nonce)
-                await self._check_pass(peer_id, proof.member_pass)
+                if self.admission is not None:
+                    await self.admission.check(peer_id, proof.member_pass)
                 if proof.resumes:
                     self._check_movable(peer_id, proof.resumes, tls)
                 else:
@@ -264,10 +265,6 @@ class Transport:
             self._establish(tls, peer_id, nonce, proof.release, dialed=None, member_pass=proof.member_pass)
         on_this_machine = bool(tls.host) and is_loopback(tls.host)
         self._peerstore.update([address for address in addresses if on_this_machine or is_routable(address.host)])
-
-    async def _check_pass(self, peer_id: PeerId, member_pass: bytes) -> None:
-        if self.admission is not None:
-            await self.admission.check(peer_id, member_pass)
 
     def _disconnect_removed(self, peer_id: PeerId) -> None:
         self._drop(self._connections[peer_id], "the host has removed its member")
@@ -455,7 +452,8 @@ class Transport:
         result = await handshake.read(tls, handshake.HandshakeResult)
         if result.refusal:
             raise handshake.refusal_error(result, peer_id)
-        await self._check_pass(peer_id, result.member_pass)  # the server can send requests on this connection too
+        if self.admission is not None:  # the server can send requests on this connection too
+            await self.admission.check(peer_id, result.member_pass)
         return result.member_pass
 
     # Leaving a relay

@@ -1,5 +1,6 @@
 """Known peer addresses and their persistence across restarts."""
 
+import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
@@ -19,6 +20,7 @@ log = logging.getLogger(__name__)
 PEERSTORE_FILE = "peers.json"
 MAX_PEERS = 4096
 MAX_ADDRESSES = 8
+SAVE_SECONDS = 30.0
 
 T = TypeVar("T")
 _unsaved: set[Path] = set()  # so that a full disk is reported once, and not at every attempt
@@ -27,8 +29,10 @@ _unsaved: set[Path] = set()  # so that a full disk is reported once, and not at 
 class PeerStore:
     """A bounded address book that evicts the least recently updated peers first."""
 
-    def __init__(self) -> None:
+    def __init__(self, file: Path | None = None) -> None:
+        self._file = file
         self._peers: OrderedDict[PeerId, tuple[PeerAddress, ...]] = OrderedDict()
+        self.add(read_addresses(file) if file else ())
 
     def add(self, addresses: Iterable[PeerAddress]) -> None:
         for address in addresses:
@@ -57,6 +61,17 @@ class PeerStore:
     def multiaddrs(self) -> list[str]:
         """Return all multiaddrs, ordered so that `add` rebuilds the same store."""
         return [str(address) for addresses in self._peers.values() for address in reversed(addresses)]
+
+    def save(self) -> None:
+        """Write the addresses to the store's file, if it has one."""
+        if self._file is not None:
+            save_state(self._file, self.multiaddrs())
+
+    async def keep_saving(self) -> None:
+        """Call `save` at intervals until canceled, so that a crash loses few addresses."""
+        while True:
+            await asyncio.sleep(SAVE_SECONDS)
+            self.save()
 
 
 def read_addresses(path: Path) -> list[PeerAddress]:
