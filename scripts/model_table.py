@@ -43,10 +43,8 @@ model of each type was loaded and traced. A test compares the gradient of every 
 A type that is not listed may work too. `job create --dry-run` tells you without spending anything: it traces your model
 and compares its gradient with PyTorch's. A model that works may still be too large for the trainers' memory.
 
-- A language model that also reads images is trained on text only. The export of a `qwen3_5` language model leaves out
-  the part that reads images.
-- With LongRoPE, as in Phi-3, `max-length` is at most the config's `original_max_position_embeddings`. Beyond that
-  length, transformers chooses the frequencies by the padded batch, so short texts would be trained with the wrong ones.
+- A language model that also reads images is trained on text only.
+- Models with LongRoPE, such as Phi-3.5 and Phi-4-mini, are refused, because they change a buffer as they run.
 - LoRA leaves out the `dt_proj` and `out_proj` of state-space layers, whose code can bypass an adapter.
 """
 
@@ -62,7 +60,6 @@ _GEMMA4 = _PER_LAYER | {"global_head_dim": 16}
 _DELTA_NET = _DECODER | {"head_dim": 32, "layer_types": ["linear_attention", "full_attention"]}
 _DELTA_NET |= {"linear_key_head_dim": 8, "linear_value_head_dim": 8}
 _DELTA_NET |= {"linear_num_key_heads": 2, "linear_num_value_heads": 4}
-_LONG_ROPE = {"rope_type": "longrope", "short_factor": [1.0, 1.2, 1.4, 1.6], "long_factor": [1.5, 3.0, 6.0, 12.0]}
 _STATE_SPACE = _TOKENS | {"hidden_size": 32, "num_hidden_layers": 2, "state_size": 4}
 _HYBRID = _DECODER | {"mamba_n_heads": 8, "mamba_d_head": 8, "mamba_d_state": 4, "mamba_chunk_size": 8}
 _TRANSLATOR = _TOKENS | {"d_model": 32, "encoder_layers": 1, "decoder_layers": 1, "decoder_start_token_id": 2}
@@ -119,10 +116,7 @@ MODELS = _models(
         "olmo2": ("OLMo 2", _DECODER),
         "opt": ("OPT", _TEXT | {"ffn_dim": 48, "word_embed_proj_dim": 16}),
         "phi": ("Phi-2", _TEXT),
-        "phi3": (
-            "Phi-3, Phi-4-mini",
-            _DECODER | {"original_max_position_embeddings": 32, "rope_parameters": _LONG_ROPE},
-        ),
+        "phi3": ("Phi-3 without LongRoPE, Phi-4", _DECODER),
         "qwen2": ("Qwen2, Qwen2.5", _DECODER),
         "qwen3": ("Qwen3", _DECODER | {"tie_word_embeddings": True}),
         "qwen3_5": ("Qwen3.5", {"text_config": _DELTA_NET, "vision_config": _QWEN_VISION}),

@@ -25,7 +25,7 @@ from hydra_node.compute.exact.attention import chunked_attention
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, ValueKind
 from hydra_node.compute.exact.graph import Array, Shape, contiguous_strides
 from hydra_node.compute.exact.lowering import FACTORIES, OPERATORS, VIEWS
-from hydra_node.compute.exact.lowering.indexing import write_rows, write_strided
+from hydra_node.compute.exact.lowering.indexing import write_rows
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen
 
@@ -105,13 +105,10 @@ class _Cell:
     def write(self, value: Value) -> None:
         if not self._writable:
             raise UnsupportedOperatorError(
-                "the model changes a parameter or a buffer in place, as BatchNorm does in training mode",
+                "the model changes a parameter or a buffer in place, as LongRoPE and training BatchNorm do",
                 remedy="call .eval() on pretrained batch normalization layers and replace new ones with GroupNorm, "
                 "or clone the tensor",
             )
-        self.replace(value)
-
-    def replace(self, value: Value) -> None:
         self._value = value
 
 
@@ -136,10 +133,8 @@ class _ViewCell(_Cell):
         base = self._base.read()
         everything = base.builder.range(base.view.size)
         positions = self._select(everything.reshape(base.shape))
-        if positions.view.node != everything.view.node:
+        if positions.view.node != everything.view.node or positions.view.runs() != everything.view.runs():
             value = write_rows(base.reshape((-1,)), positions, value)
-        elif positions.view.runs() != everything.view.runs():
-            value = write_strided(base, positions, value)
         self._base.write(value.reshape(base.shape))
 
 
@@ -203,9 +198,6 @@ class Recorder(TorchDispatchMode):
         self._names = {_identity(tensor): name for name, tensor in state.items()}
         self._trained = {name: _addresses(tensor) for name, tensor in state.items() if tensor.requires_grad}
         self._operators = OPERATORS | random.operators()
-        self._unread = {name for name, tensor in state.items() if not tensor.requires_grad}
-        self._frozen = frozenset(self._unread)
-        self._refilled: dict[str, _Cell] = {}
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
@@ -256,26 +248,7 @@ class Recorder(TorchDispatchMode):
                 )
         if name is None:
             return _Cell(self._builder.table(to_array(tensor), kind), writable=False)
-        if name in self._refilled:
-            return self._refilled[name]
-        self._unread.discard(name)
         return _Cell(self._builder.input(name, kind, tuple(tensor.shape)), writable=False)
-
-    def _refill(self, target: Tensor, source: Tensor) -> bool:
-        """Record `target.copy_(source)` if that only fills a buffer with a table, and return whether it does.
-
-        LongRoPE stores the frequencies for the current length in this way. Such a buffer carries nothing from one call
-        to the next, because its old content was never read, and the new one depends on no data or trained weight.
-        """
-        name = None if isinstance(target, Symbolic) else self._names.get(_identity(target))
-        if name is None or name not in self._frozen:
-            return False
-        table = self.value(source).to(kind_of_dtype(target.dtype)).expand(tuple(target.shape))
-        inputs = self._builder.finish({"table": table}).inputs.keys()
-        if name not in self._unread or not inputs <= self._frozen | self._builder.constants.keys():
-            return False
-        self._refilled.setdefault(name, _Cell(table, writable=False)).replace(table)
-        return True
 
     def _unwrap(self, argument: Any) -> Any:
         if isinstance(argument, list | tuple):
@@ -312,8 +285,6 @@ class Recorder(TorchDispatchMode):
     def _apply_in_place(self, func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Tensor:
         name = func.overloadpacket.__name__.removesuffix("_")
         target: Tensor = args[0]
-        if name == "copy" and self._refill(target, args[1]):
-            return target
         if name in VIEWS and isinstance(target, Symbolic):
             target.cell = self._lower(name, args, kwargs).cell
             shape = target.cell.read().shape

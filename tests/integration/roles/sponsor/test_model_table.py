@@ -72,7 +72,7 @@ def loss_of_each_text_alone(model, batch):
 def test_the_page_is_current():
     page = model_table.render({name: model_table.refusal(name) for name in MODELS})
     assert PAGE.read_text(encoding="utf-8") == page, "run: make generate"
-    assert {"qwen3_5", "qwen3_5_text", "phi3", "mamba", "mamba2", "llama", "bert", "vit"} <= set(SUPPORTED)
+    assert {"phi3", "mamba", "mamba2", "llama", "bert", "vit"} <= set(SUPPORTED)
 
 
 @pytest.mark.parametrize("name", SUPPORTED)
@@ -125,17 +125,6 @@ def test_long_padded_texts_train_a_16_bit_model_as_each_would_alone(name, tmp_pa
     assert max(shape[:2].numel() for shape in heights) == vocabulary.CHUNK_TOKENS
 
 
-@pytest.mark.parametrize(("name", "length"), [("phi3", 32), ("phi3", 33), ("qwen3_5_text", 150)])
-def test_lengths_at_which_a_model_changes_its_ways(name, length, tmp_path):
-    """LongRoPE switches to its long factors, and a delta net carries its state from one chunk to the next."""
-    model, recipe = model_table.load(name, model_table.save(name, tmp_path))
-    for key, parameter in model.named_parameters():
-        if key.endswith("A_log"):
-            parameter.data.fill_(-5)  # or the state would be forgotten after a few tokens
-    tokens = torch.randint(3, 9, (2, length), generator=torch.Generator().manual_seed(0))  # which makes keys alike
-    assert_same_gradient(trained(model, recipe), language_loss, {"input": tokens, "label": tokens})
-
-
 @pytest.fixture
 def store(ipfs, tmp_path):
     def store(name, rows, **given):
@@ -152,20 +141,12 @@ def store(ipfs, tmp_path):
     return store
 
 
-@pytest.mark.parametrize("name", ["qwen3_5", "gemma3"])
 @pytest.mark.parametrize("columns", [["text"], ["text", "label"]])
-def test_a_nested_text_config_gives_a_job(store, name, columns):
+def test_a_nested_text_config_gives_a_job(store, columns):
     rows = [{column: row[column] for column in columns} for row in TEXTS]
-    store(name, rows)
+    store("gemma3", rows)
     with pytest.raises(InvalidRequestError, match="at most 128"):
-        store(name, rows, max_length=129)
-
-
-def test_longrope_trains_only_on_lengths_that_padding_cannot_move_to_the_long_factors(store):
-    rows = [{"text": row["text"]} for row in TEXTS]
-    assert max(store("phi3", rows).lengths) == 32
-    with pytest.raises(InvalidRequestError, match="phi3 model; expected at most 32"):
-        store("phi3", rows, max_length=33)
+        store("gemma3", rows, max_length=129)
 
 
 @pytest.mark.parametrize("name", sorted(MODELS.keys() - set(SUPPORTED)))

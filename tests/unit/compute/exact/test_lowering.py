@@ -1,7 +1,5 @@
 """Traced torch code computes what torch computes in float64, in the forward and in the backward pass."""
 
-import itertools
-
 import pytest
 import torch
 from torch import nn
@@ -36,18 +34,6 @@ def fill_by_slices(x):
     y.view(-1)[7:50] = 1.0
     y.mT[:, :, 2] = x[..., 0]
     return y
-
-
-def triangular_systems(x):
-    """The triangle that is not read holds numbers too, and a size of 5 leaves the last blocks incomplete."""
-    matrix = x[0, :, :, :5] * 0.3 + 2 * torch.eye(5)
-    sides = [(True, x), (False, x.mT)]
-    return torch.cat(
-        [
-            torch.linalg.solve_triangular(matrix, known, upper=upper, left=left, unitriangular=unit).flatten(1)
-            for (left, known), upper, unit in itertools.product(sides, (False, True), (False, True))
-        ]
-    )
 
 
 def write_at_indices(x):
@@ -135,9 +121,7 @@ ACCURATE = {
     "max pool 1d": lambda x: F.max_pool1d(x[:, 0], 2, dilation=2),
     "max pool 3d": nn.MaxPool3d(2),
     "adaptive max pool": lambda x: F.adaptive_max_pool2d(x, 1),
-    "average pool": nn.AvgPool2d(3, 2, 1, ceil_mode=True),
-    "average pool without padding": nn.AvgPool2d(3, 2, 1, count_include_pad=False),
-    "adaptive pool": nn.AdaptiveAvgPool2d((3, 4)),
+    "global average pool": nn.AdaptiveAvgPool2d(1),
     "bicubic": nn.Upsample((3, 11), mode="bicubic"),
 }
 
@@ -145,7 +129,6 @@ with seeded(0):
     QUANTIZED = {
         "linear": nn.Linear(6, 7),
         "products": lambda x: (x @ x.mT) @ x + (x[0, 0, :, 0] @ x[1, 1]) + (x @ x[0, 0, 0])[..., None],
-        "triangular systems": triangular_systems,
         "einsum": lambda x: torch.einsum("bcij,bdij->bcd", x, x),
         "attention": lambda x: F.scaled_dot_product_attention(x, x, x, is_causal=True),
         "masked attention": lambda x: F.scaled_dot_product_attention(x, x, x, attn_mask=x[..., :5] > 0.5),

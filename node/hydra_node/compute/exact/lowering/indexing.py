@@ -14,7 +14,6 @@ from hydra_node.compute.exact.builder import (
     UnsupportedOperatorError,
     Value,
     ValueKind,
-    concat,
     equal,
     gather,
     scatter_add,
@@ -48,23 +47,6 @@ def write_rows(table: Value, index: Value, rows: Value, accumulate: bool = False
     writers = maximum(counts, 1)
     means = sums / writers if table.kind is ValueKind.FLOAT else sums // writers
     return where(counts > 0, means.to(table.kind), table)
-
-
-def write_strided(base: Value, positions: Value, values: Value) -> Value:
-    """Return the elements of `base`, with `values` at `positions`, which is a view of the range of all positions.
-
-    Loops fill their result slice by slice. Joining such a slice with its two sides takes one pass instead of five.
-    """
-    size, start = base.view.size, positions.view.offset
-    *outer, (width, step) = positions.view.runs()
-    rows, row_length = outer[0] if outer else (1, size)
-    end = start + width
-    is_slice = step == 1 and len(outer) <= 1 and rows * row_length == size and start < end <= row_length
-    if not is_slice:
-        return write_rows(base.reshape((-1,)), positions, values)
-    table = base.reshape((rows, row_length))
-    before, after = table.narrow(1, 0, start), table.narrow(1, end, row_length - end)
-    return concat([before, values.reshape((rows, width)), after], 1)
 
 
 @lowers("embedding")

@@ -1,17 +1,14 @@
-"""Linear layers, triangular systems, normalization and the cross-entropy loss."""
+"""Linear layers, normalization and the cross-entropy loss."""
 
 import enum
-import math
 from collections.abc import Sequence
-
-import numpy as np
 
 from hydra_node.compute.exact.builder import UnsupportedOperatorError, Value, ValueKind, equal, gather, matmul, where
 from hydra_node.compute.exact.lowering.indexing import gather_elements
 from hydra_node.compute.exact.lowering.pointwise import rsqrt
 from hydra_node.compute.exact.lowering.reductions import mean, total
 from hydra_node.compute.exact.lowering.registry import lowers
-from hydra_node.compute.exact.lowering.shapes import new_zeros, squeeze, transpose, unsqueeze
+from hydra_node.compute.exact.lowering.shapes import new_zeros, squeeze, unsqueeze
 
 Gradients = tuple[Value | None, ...]
 
@@ -49,47 +46,6 @@ def affine(bias: Value, left: Value, right: Value, beta: float = 1, alpha: float
 @lowers("mv", "dot")
 def vector_product(left: Value, right: Value) -> Value:
     return total(left * right, -1)
-
-
-@lowers("linalg_solve_triangular")
-def solve_triangular(matrix: Value, known: Value, upper: bool, left: bool = True, unitriangular: bool = False) -> Value:
-    """Return the X for which `matrix @ X`, or else `X @ matrix`, is `known`. Only one triangle of `matrix` is read."""
-    if not left:
-        solution = solve_triangular(transpose(matrix, -1, -2), transpose(known, -1, -2), not upper, True, unitriangular)
-        return transpose(solution, -1, -2)
-    size, columns = known.shape[-2:]
-    batch = np.broadcast_shapes(matrix.shape[:-2], known.shape[:-2])
-    matrices = matrix.expand((*batch, size, size)).reshape((math.prod(batch), size, size))
-    known = known.expand((*batch, size, columns)).reshape((math.prod(batch), size, columns))
-    if not unitriangular:
-        matrix_stride, row_stride, column_stride = matrices.view.strides
-        diagonal = matrices.strided((*matrices.shape[:2], 1), (matrix_stride, row_stride + column_stride, 0))
-        matrices, known = matrices / diagonal, known / diagonal
-    solution = known + batched_product(_inverse_without_diagonal(matrices, upper), known)
-    return solution.reshape((*batch, size, columns))
-
-
-def _inverse_without_diagonal(matrices: Value, upper: bool) -> Value:
-    """Invert triangular `matrices` (batch, n, n) whose diagonal is 1, and leave that diagonal out of the result.
-
-    Substitution would take n steps. This takes log n, each of which joins pairs of inverted blocks on the diagonal:
-    the inverse of [[A, 0], [C, B]] has -B^-1 C A^-1 in place of C (Heller 1978, A survey of parallel algorithms in
-    numerical linear algebra). A product rounds each row relative to its largest element, so the ones stay outside.
-    """
-    size = matrices.shape[-1]
-    rows, columns = matrices.builder.range(size, 1), matrices.builder.range(size)
-    is_in_triangle = rows < columns if upper else rows > columns
-
-    def corners(width: int) -> Value:
-        """Return each C that lies between two blocks of `width` rows, and zeros elsewhere."""
-        return where(is_in_triangle & equal((rows ^ columns) // width, 1), matrices, 0.0)
-
-    inverse = -corners(1)
-    for level in range(1, (size - 1).bit_length()):
-        joining = corners(1 << level)
-        joining = joining + batched_product(inverse, joining)
-        inverse = inverse - (joining + batched_product(joining, inverse))
-    return inverse
 
 
 def _scale_and_shift(values: Value, weight: Value | None, bias: Value | None) -> Value:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from hydra_node.compute.exact.builder import Value, ValueKind, concat, equal, where
 from hydra_node.compute.exact.graph import Operator
-from hydra_node.compute.exact.lowering.pointwise import maximum, minimum, power
+from hydra_node.compute.exact.lowering.pointwise import maximum, minimum
 from hydra_node.compute.exact.lowering.registry import lowers
 
 Axes = int | Sequence[int] | None
@@ -53,17 +53,6 @@ def variance_and_mean(
     return variance(values, axes, correction, keepdim), mean(values, axes, keepdim)
 
 
-@lowers("linalg_vector_norm")
-def norm(values: Value, order: float = 2, axes: Axes = None, keepdim: bool = False) -> Value:
-    if order == math.inf:
-        return amax(abs(values), axes, keepdim)
-    if order == -math.inf:
-        return amin(abs(values), axes, keepdim)
-    if order == 0:
-        return total(values.to(ValueKind.BOOL), axes, keepdim).to(ValueKind.FLOAT)
-    return power(total(power(abs(values), order), axes, keepdim), 1 / order)
-
-
 @lowers("amax")
 def amax(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
     axes = _axes(values, axes)
@@ -84,13 +73,6 @@ def any_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
     if axes == []:  # unlike a sum, this reduces nothing
         return values.to(ValueKind.BOOL)
     return amax(values.to(ValueKind.BOOL), axes, keepdim)
-
-
-@lowers("all")
-def all_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
-    if axes == []:
-        return values.to(ValueKind.BOOL)
-    return amin(values.to(ValueKind.BOOL), axes, keepdim)
 
 
 @lowers("argmax")

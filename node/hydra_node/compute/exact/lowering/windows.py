@@ -1,4 +1,4 @@
-"""Convolution, pooling and interpolation, in any number of dimensions.
+"""Convolution, max pooling and bicubic interpolation, in any number of dimensions.
 
 Images are kept with their channels last, so that a pixel is one row of a table. The forward pass gathers the rows of
 each window, and the backward pass scatters them back (Chellapilla et al. 2006).
@@ -233,38 +233,6 @@ def _resample_backward(gradient: Value, shape: Sequence[int], maps: Sequence[Tap
     return gradient
 
 
-def _average_taps(
-    shape: Shape,
-    size: Sequence[int],
-    stride: Sequence[int] = (),
-    padding: Sequence[int] = (0,),
-    ceil_mode: bool = False,
-    count_padding: bool = True,
-    divisor: int | None = None,
-) -> list[Taps]:
-    maps: list[Taps] = []
-    for sliding, length in zip(_slidings(len(shape), size, stride or size, padding), shape, strict=True):
-        taps: Taps = []
-        for step in range(sliding.steps(length, ceil_mode)):
-            start = step * sliding.stride - sliding.padding
-            padded = range(start, min(start + sliding.size, length + sliding.padding))
-            inside = range(max(0, padded.start), min(length, padded.stop))
-            count = len(padded if count_padding else inside)
-            if divisor is not None:
-                count = 1 if maps else divisor
-            taps.append([(position, 1 / count) for position in inside])
-        maps.append(taps)
-    return maps
-
-
-def _adaptive_taps(shape: Shape, result_shape: Sequence[int]) -> list[Taps]:
-    maps = []
-    for length, steps in zip(shape, result_shape, strict=True):
-        windows = [range(step * length // steps, math.ceil((step + 1) * length / steps)) for step in range(steps)]
-        maps.append([[(position, 1 / len(window)) for position in window] for window in windows])
-    return maps
-
-
 def _bicubic_taps(length: int, steps: int, scale: float | None, align_corners: bool) -> Taps:
     taps = []
     for step in range(steps):
@@ -300,28 +268,7 @@ def bicubic_backward(gradient: Value, size: Sequence[int], shape: Sequence[int],
     return _resample_backward(gradient, shape, _bicubic_maps(shape, size, options))
 
 
-def _register_pooling(count: int) -> None:
-    OPERATORS[f"max_pool{count}d_with_indices"] = functools.partial(_max_pool, count)
-    OPERATORS[f"max_pool{count}d_with_indices_backward"] = functools.partial(_max_pool_backward, count)
-    OPERATORS[f"adaptive_max_pool{count}d_backward"] = functools.partial(_max_pool_backward, count)
-
-    @lowers(f"avg_pool{count}d")
-    def average(images: Value, *settings: Any) -> Value:
-        return _resample(images, _average_taps(images.shape[-count:], *settings))
-
-    @lowers(f"avg_pool{count}d_backward")
-    def average_backward(gradient: Value, images: Value, *settings: Any) -> Value:
-        return _resample_backward(gradient, images.shape, _average_taps(images.shape[-count:], *settings))
-
-    @lowers(f"_adaptive_avg_pool{count}d")
-    def adaptive(images: Value, size: Sequence[int]) -> Value:
-        return _resample(images, _adaptive_taps(images.shape[-count:], size))
-
-    @lowers(f"_adaptive_avg_pool{count}d_backward")
-    def adaptive_backward(gradient: Value, images: Value) -> Value:
-        maps = _adaptive_taps(images.shape[-count:], gradient.shape[-count:])
-        return _resample_backward(gradient, images.shape, maps)
-
-
-_register_pooling(2)  # torch expresses one dimension as two
-_register_pooling(3)
+for _axes in (2, 3):  # torch expresses one dimension as two
+    OPERATORS[f"max_pool{_axes}d_with_indices"] = functools.partial(_max_pool, _axes)
+    OPERATORS[f"max_pool{_axes}d_with_indices_backward"] = functools.partial(_max_pool_backward, _axes)
+    OPERATORS[f"adaptive_max_pool{_axes}d_backward"] = functools.partial(_max_pool_backward, _axes)

@@ -99,14 +99,8 @@ def load_tokenizer(folder: Path) -> Any:
 
 def _longest_text(config: Any) -> int:
     """Return the most tokens that a model can be trained on at once."""
-    limits = [getattr(config, "max_position_embeddings", None) or 0, _NO_LIMIT]
-    # LongRoPE switches all of a batch to its long factors once the padded length exceeds the original one. A short
-    # text would then be trained with other frequencies than it is read with later, depending on its neighbors.
-    rope = getattr(config, "rope_parameters", None) or {}
-    for settings in (rope, *rope.values()):  # some models have settings for each type of layer
-        if isinstance(settings, dict) and settings.get("rope_type") == "longrope":
-            limits.append(settings["original_max_position_embeddings"])
-    return min(limit for limit in limits if limit > 0)
+    limit = getattr(config, "max_position_embeddings", None) or 0
+    return min(limit, _NO_LIMIT) if limit > 0 else _NO_LIMIT
 
 
 def token_label_feed(classes: int) -> Feed:
