@@ -18,6 +18,6 @@ WITH_KEY = {"Authorization": f"Bearer {KEY}"}
 def chainless_dashboard(home: Path, reviews: ReviewApi | None = None, rpc: str = "") -> Dashboard:
     """Return a dashboard that shows `snapshot`, and whose tasks are in `home/tasks`."""
     config = Config(home=home, rpc=rpc)
-    watcher = MagicMock(looking=lambda overview: contextlib.nullcontext(snapshot()))
+    watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(snapshot()))
     runner = TaskRunner(private_directory(home / "tasks"), config.environment())
     return Dashboard(Client(config), watcher, runner, reviews or MagicMock(), KEY)

@@ -87,7 +87,7 @@ def test_a_review_ends_the_plan_and_the_download_of_its_campaign(runner: TaskRun
 async def test_a_withdrawal_deletes_the_download(runner: TaskRunner, campaign: int) -> None:
     download = prepare_download(runner, 1)
     view = snapshot(make_event(Revoked, job_id=campaign, submission_id=7, contributor=ADA, deferred=False))
-    watcher = MagicMock(looking=lambda overview: contextlib.nullcontext(view))
+    watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(view))
     await service._keep_tasks_going(runner, watcher, MagicMock(), until=iter([False, True]).__next__)
     assert (download.archive() is None) == (campaign == 1)
 
