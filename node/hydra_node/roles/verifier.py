@@ -159,7 +159,8 @@ class JobVerification:
 
         worker_bytes = await asyncio.to_thread(sandbox.counted_bytes)
         count = min(stretch_count, await asyncio.to_thread(ray_workers.capacity, certified.spec, worker_bytes))
-        self._report_plan(stretch_count, count)
+        text = f"replaying {stretch_count} stretches between checkpoints, {count} at a time on the Ray cluster"
+        self._tell(Topic.REPLAY_PLANNED, text, stretches=stretch_count, workers=count)
         self.report(Busy("waiting for the Ray cluster"))
         inputs = await asyncio.to_thread(ray_workers.SharedInputs.upload, certified.ipfs, certified.spec)
         return [partial(ray_workers.ray_worker, certified, inputs, worker_bytes)] * count
@@ -167,15 +168,6 @@ class JobVerification:
     def _tell(self, topic: Topic, text: str, **details: object) -> None:
         """Report a notice about the job, with the `details` that scripts read."""
         self.report(Notice(text, topic, job=self.number, details=details))
-
-    def _report_plan(self, stretch_count: int, at_once: int) -> None:
-        text = f"replaying {stretch_count} stretches between checkpoints, {at_once} at a time on the Ray cluster"
-        if stretch_count == 1:
-            text = (
-                "replaying serially on the Ray cluster, because no kept checkpoint divides the remaining steps; "
-                "a sponsor's machine keeps checkpoints while it follows the job"
-            )
-        self._tell(Topic.REPLAY_PLANNED, text, stretches=stretch_count, workers=at_once)
 
     def _report_success(self, state: TrainState, model: str | None) -> None:
         stop = state.step

@@ -20,7 +20,7 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submiss
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review, describe_doubts
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.hub import require_model
 from tests.support.reviews import HATEFUL, deliver, save_moderator, select, write_recordings, write_rows
 
@@ -205,11 +205,3 @@ def test_the_command_lists_the_submissions(
     shown = CliRunner().invoke(app, "campaign review 1 --json", catch_exceptions=False).stdout
     rows = json.loads(shown)["items"]
     assert [row["submission"] for row in rows] == [1, 2] and sum(row["unchecked"] for row in rows) == 1
-
-
-def test_the_sponsor_is_reminded_of_doubtful_data_until_it_decides(tmp_path: Path, ledger: ReviewStore) -> None:
-    delivery = texts(tmp_path, ledger)
-    assert "1 item that validators could not check" in describe_doubts(ledger, 1)
-    Review(delivery, ledger).restore(1)
-    Review(delivery, ledger).restore(2)
-    assert not describe_doubts(ledger, 1)

@@ -15,7 +15,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.campaigns.capacity import Capacity
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_node.roles.sponsor.campaigns.host_limits import plan_for_host
+from hydra_node.roles.sponsor.campaigns.create import plan_for_host
 from hydra_node.roles.sponsor.campaigns.prompts import SPEECH_VIEW, count_recordings, open_prompts
 from hydra_node.roles.sponsor.campaigns.sentences import SentenceFinding, reading_seconds, screen_sentences
 

@@ -1,13 +1,18 @@
 """The sponsor's path from a reference set, or a file of sentences, to an open campaign."""
 
 import asyncio
+import math
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.greeting import HostResources
 from hydra_node.datasets import items
 from hydra_node.datasets.audio import SAMPLE_RATE
 from hydra_node.datasets.items import Item
@@ -48,16 +53,18 @@ from hydra_node.roles.participant.membership import fetch_host_resources
 from hydra_node.roles.sponsor.availability import NO_TRAINERS, warn_if_unserved
 from hydra_node.roles.sponsor.campaigns import names, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
-from hydra_node.roles.sponsor.campaigns.host_limits import plan_for_host
 from hydra_node.roles.sponsor.campaigns.prompts import SPEECH_VIEW, count_recordings, open_prompts
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
+from hydra_node.system.memory import USABLE_SHARE
 from hydra_node.system.options import require_type
 
 MIN_DEFAULT_ITEMS = 100
 DEFAULT_SECONDS = 3600
+COPIES = 4
+"""The page, the validator and a sponsor on the host's machine each store every item, and the validator its features."""
 _ITEMS_PER_CREDIT = 4
 _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 
@@ -154,6 +161,41 @@ def _estimate_items(
     else:
         item_bytes = sum(map(len, examples)) / len(examples)
     return request.items or wanted, item_bytes
+
+
+def plan_for_host(
+    host: HostResources, request: CampaignRequest, empty: Capacity, wanted: int, item_bytes: float
+) -> Capacity:
+    """Return the result of `plan_capacity` on a host's machine, for `wanted` items of `item_bytes` on average.
+
+    The host's validator declines a campaign unless its disk could hold the most items that the campaign admits, at
+    their usual size. Fewer items really arrive, but they are stored several times on that same disk. The validator's
+    reservation occupies no space, so the larger of the two amounts decides, and not their sum.
+
+    Raises:
+        JobTooLargeError: The host cannot hold the campaign. The remedy says how many items or hours fit.
+    """
+    # The margin leaves room for the chain, and for whatever is written before the validator looks.
+    ceilings = Ceilings(host.memory, USABLE_SHARE * host.disk)
+    empty = replace(empty, usual_item_bytes=min(math.ceil(item_bytes), empty.view.item_bytes))
+
+    def shortage(count: int) -> str:
+        capacity = plan_capacity(empty, count, request.window, ceilings)
+        disk = max(capacity.disk_bytes, COPIES * count * item_bytes)
+        for name, needed, limit in (("disk", disk, ceilings.disk), ("memory", capacity.memory_bytes, ceilings.memory)):
+            if needed > limit:
+                return f"{needed / 1e9:,.1f} GB of the host's {name}, which can spare {limit / 1e9:,.1f} GB"
+        return ""
+
+    if not shortage(wanted):
+        return plan_capacity(empty, wanted, request.window, ceilings)
+    # The free space changes all the time, so the largest amount that fits now would be refused a moment later.
+    fitting = bisect_left(range(1, wanted), True, key=lambda count: bool(shortage(count))) * 9 // 10
+    smaller = f"--items {fitting}"
+    if request.hours and request.items is None:
+        smaller = f"--hours {float(f'{request.hours * fitting / wanted:.2g}'):g}"
+    remedy = f"pass {smaller}, or make room on the host" if fitting >= MIN_ITEMS else "make room on the host"
+    raise JobTooLargeError(f"the campaign needs {shortage(wanted)}", remedy=remedy)
 
 
 def _read_reference(session: Session, request: CampaignRequest, source: str) -> tuple[RowView, Sequence[Item], Lineage]:

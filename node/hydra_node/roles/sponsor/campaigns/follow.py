@@ -13,7 +13,7 @@ from hydra_node.chain.rpc import greeting
 from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_reference
 from hydra_node.errors import HydraError
-from hydra_node.events import Busy, Listener, Note, Notice, Topic
+from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.access import require_reader
@@ -30,7 +30,7 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review, describe_doubts
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
@@ -143,9 +143,6 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
         command = client.command(f"campaign review {campaign}")
         text = f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; to decide, run: {command}"
         report(Notice(text, job=campaign))
-    doubts = await asyncio.to_thread(describe_doubts, ledger, campaign)
-    if doubts and client.sender is not None and client.address == delivery.sponsor:
-        report(Note(f"{doubts}; to decide, run: {client.command(f'campaign review {campaign}')}"))
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')}" + (" and the reference" if manifest.reference else "")

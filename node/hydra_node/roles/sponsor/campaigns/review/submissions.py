@@ -31,7 +31,6 @@ from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewStore
-from hydra_node.system.terminal import pluralize
 
 PAGE_ITEMS = 24
 IN_DATASET = (ItemState.KEPT, ItemState.FLAGGED)
@@ -367,14 +366,6 @@ def row_check(row: sqlite3.Row) -> RowCheck:
     corrections = msgspec.json.decode(row["corrections"] or "[]", type=tuple[Correction, ...])
     tally = (row["votes_for"], row["votes_against"])
     return RowCheck(row["item"], CheckResult(row["result"]), *tally, row["doubt"], row["fault"] or "", corrections)
-
-
-def describe_doubts(ledger: ReviewStore, campaign: int) -> str:
-    """Return why the sponsor should review the submissions about which it has decided nothing, or ""."""
-    query = """SELECT count(*) FROM reviewed WHERE campaign = ? AND reason = 'unchecked' AND result = 'unchecked'
-        AND state IN (?, ?) AND NOT is_reviewed AND NOT is_withdrawn"""
-    [[unchecked]] = ledger.read(query, campaign, *IN_DATASET)
-    return f"kept {pluralize(unchecked, 'item')} that validators could not check" if unchecked else ""
 
 
 def _entry(kept: Sequence[sqlite3.Row], submitted: int) -> ManifestEntry:
