@@ -40,8 +40,9 @@ from harness import recognizers
 from harness.offline import offline_ipfs
 from harness.single_process import EvalResult
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, score_samples
+from hydra_node.compute.engine.model import score_samples
 from hydra_node.compute.engine.profiler import build_model_within_memory
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.readers import ReadOptions

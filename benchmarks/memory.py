@@ -120,7 +120,7 @@ def run_hydra(options: argparse.Namespace, folder: Path, counts: dict[str, int])
     spec = TrainingSpec.make(optimizer=optimizer, global_batch=1, steps=options.steps, **unused, **counts)
     program = load_program(spec, folder.iterdir())
     model = FlatModel.of(program, options.device, options.threads)
-    adamw = Optimizer(spec.optimizer, model.size, spec.steps, threads=options.threads)
+    adamw = Optimizer(spec.optimizer, model.size, spec.steps)
     tokens = text(options.tokens, program.manifest.feeds[0].maximum + 1)
     samples = Samples({"input": tokens, "label": tokens}, lengths=np.array([options.tokens]))
 

@@ -34,8 +34,8 @@ import numpy as np
 
 from benchmarks.support import free_baselines, lockstep_swarm, result
 from harness.offline import offline_ipfs
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.profiler import build_model_within_memory
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import importing, sharded

@@ -11,9 +11,8 @@ from torch import nn
 from hydra_node.compute.exact import devices, execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen
-from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
 from hydra_node.compute.fidelity.comparison import WeightedBatch, comparing
-from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
+from hydra_node.compute.fidelity.layer_checks import check_frozen_statistics, refuse_gradient_hooks
 from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, unflatten
 from hydra_node.compute.spec import AdamWSpec, SgdSpec
 from hydra_node.errors import UnsupportedModelError
@@ -95,7 +94,7 @@ class ExactTrainer:
         views = unflatten(parameters, {name: tuple(each.shape) for name, each in trainable.items()})
         for name, parameter in trainable.items():
             parameter.data = torch.from_numpy(views[name]).copy_(parameter.detach())
-        update = Optimizer(optimizer, len(parameters), steps, max_grad_norm=max_grad_norm, threads=threads)
+        update = Optimizer(optimizer, len(parameters), steps, max_grad_norm=max_grad_norm)
         return cls(module, loss, parameters=parameters, frozen=frozen, executor=executor, optimizer=update, seed=seed)
 
     def step(self, *batches: tracing.Batch) -> float:

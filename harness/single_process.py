@@ -5,8 +5,7 @@ from typing import NamedTuple
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.evaluate import score_samples
-from hydra_node.compute.engine.model import FlatModel, Score
+from hydra_node.compute.engine.model import FlatModel, Score, score_samples
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers

@@ -29,7 +29,7 @@ import numpy as np
 from benchmarks.support.decoding_cost import Case, Meter
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Result
 from hydra_node.chain.rewards import Reward, RewardTree
-from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.state import read_checkpoint
 from hydra_node.compute.spec import TrainingSpec, parse_published
 from hydra_node.datasets import cells, items, parquet
 from hydra_node.datasets.campaign_manifest import load_reference

@@ -13,8 +13,7 @@ from hydra_node.compute.data.sampler_state import length
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.sample_costs import SampleCosts
-from hydra_node.compute.engine.shares import Planner
+from hydra_node.compute.engine.shares import Planner, SampleCosts
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim import optimizers
 

@@ -15,9 +15,9 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.enums import Role
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.manifest import MANIFEST_FILE, gradient_file
 from hydra_node.compute.engine.program import Program, load_program
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column

@@ -14,7 +14,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Review
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, cid_of

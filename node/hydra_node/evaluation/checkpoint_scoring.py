@@ -11,8 +11,8 @@ from functools import partial
 from typing import Self
 
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, score_samples
-from hydra_node.compute.engine.model import FlatModel, Score
+from hydra_node.compute.engine.model import FlatModel, Score, score_samples
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.evaluation.curve import Criterion, CurvePoint, ValidationCurve, scored_samples

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
 from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.tracing import Loss
-from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
+from hydra_node.compute.fidelity.layer_checks import refuse_gradient_hooks
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.lineage import DataTerms
 from hydra_node.datasets.splitting import array_key, split_by_keys

@@ -19,7 +19,7 @@ from torch.nn import functional
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.exact.tracing import Loss
-from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
+from hydra_node.compute.fidelity.layer_checks import UntrainedStatisticsError
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.splitting import Split

@@ -23,8 +23,8 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.exact.weights import Frozen
-from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
 from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, comparing
+from hydra_node.compute.fidelity.layer_checks import check_frozen_statistics
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import Notice, Topic
 from hydra_node.models.draft import Draft

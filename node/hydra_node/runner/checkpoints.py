@@ -57,11 +57,11 @@ class KeptCheckpoints:
         """Return the file of a state, in the format of `TrainState.to_bytes`."""
         return self.folder / f"state-{step}"
 
-    def load(self, program: ProgramLayout, step: int, threads: int = 1) -> TrainState:
+    def load(self, program: ProgramLayout, step: int) -> TrainState:
         """Read a state. Raises FileNotFoundError or InvalidStateError."""
         from hydra_node.compute.engine.state import TrainState  # imports the kernels, which a listing does not need
 
-        return TrainState.from_bytes(program, np.fromfile(self.path(step), np.uint8).data, threads)
+        return TrainState.from_bytes(program, np.fromfile(self.path(step), np.uint8).data)
 
     def read_parameters(self, program: ProgramLayout, step: int) -> Vector:
         """Return the trainable weights after `step` steps, which may be 0. Raises InvalidStateError if damaged."""

@@ -169,26 +169,26 @@ class Journal:
             return []
         return [*views, Entry(last.record, last.commit_proof)]
 
-    def rebuild(self, program: ProgramLayout, step: int, digest: bytes, threads: int = 1) -> TrainState | None:
+    def rebuild(self, program: ProgramLayout, step: int, digest: bytes) -> TrainState | None:
         """Return the state after `step` steps, or None unless this journal leads to one with that `digest`."""
         if step == 0:
-            return TrainState.initial(program, threads)
+            return TrainState.initial(program)
         base = max((each for each in self.states() if each <= step), default=0)
         if not set(self._numbers("step")).issuperset(range(base, step)):
             return None
         try:
-            state = self._load(program, base, threads)
+            state = self._load(program, base)
             while state.step < step:
                 self._apply_next(state, program)
         except (FileNotFoundError, InvalidStateError, InvalidStepError, InvalidPlanError):
             return None
         return state if state.digest() == digest else None
 
-    def _load(self, program: ProgramLayout, step: int, threads: int) -> TrainState:
+    def _load(self, program: ProgramLayout, step: int) -> TrainState:
         if step == 0:
-            return TrainState.initial(program, threads)
+            return TrainState.initial(program)
         data = np.fromfile(self.folder / state_file(step), np.uint8).data
-        return TrainState.from_bytes(program, data, threads)
+        return TrainState.from_bytes(program, data)
 
     def _apply_next(self, state: TrainState, program: ProgramLayout) -> None:
         entry = self.entry(step_file(state.step))
@@ -486,12 +486,12 @@ class PeerJournals:
         return memoryview(data)
 
     async def download_state(
-        self, program: ProgramLayout, step: int, digest: bytes, journal: Journal, threads: int = 1
+        self, program: ProgramLayout, step: int, digest: bytes, journal: Journal
     ) -> TrainState | None:
         """Fetch the state with `digest` after `step` steps, and save it in `journal`. None if no peer delivers it."""
 
         async def rebuild(_peer: str, copy: Journal) -> TrainState | None:
-            return await asyncio.to_thread(copy.rebuild, program, step, digest, threads)
+            return await asyncio.to_thread(copy.rebuild, program, step, digest)
 
         state = await self.download_journal(step, journal, rebuild, is_wanted=lambda: True)
         if state is not None:

@@ -140,7 +140,7 @@ def _load(saved: KeptCheckpoints, model: Model) -> TrainState:
     if not steps:
         return TrainState.start(model.program.spec, model)
     try:
-        return saved.load(model.program, steps[-1], model.threads)
+        return saved.load(model.program, steps[-1])
     except InvalidStateError as error:
         raise HydraError(
             f"cannot resume from {saved.folder}: {error.what}", remedy="delete it to start over"

@@ -16,8 +16,7 @@ from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, length
 from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
-from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.contribution import contribution
+from hydra_node.compute.engine.contribution import attachment, contribution
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector, norm

@@ -20,9 +20,8 @@ from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.model import Model
-from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
+from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes, read_checkpoint
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError

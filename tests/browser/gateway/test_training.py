@@ -11,7 +11,7 @@ from playwright.async_api import Browser, BrowserContext, Page, async_playwright
 
 from harness.single_process import accuracy, train_single
 from hydra_node.chain.bindings.events import TrainerBanned
-from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.state import read_checkpoint
 from hydra_node.gateway.server import STATIC
 from hydra_node.protocol.jobs.job_files import final_checkpoint
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser

@@ -15,7 +15,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 
 from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.graph import Operator
-from hydra_node.compute.fidelity.unrounded import UnroundedExecutor
+from hydra_node.compute.fidelity.eager import UnroundedExecutor
 from hydra_node.errors import HydraError
 from tests.support.paths import ROOT
 from tests.support.seeds import SEED

@@ -13,7 +13,7 @@ import pytest
 from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Certificate
-from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.state import read_checkpoint
 from hydra_node.ipfs import errors
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements

@@ -23,8 +23,7 @@ from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, roundin
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.contribution import contribution
+from hydra_node.compute.engine.contribution import attachment, contribution
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState

@@ -12,8 +12,7 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import SamplerState, length
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.sample_costs import SampleCosts
-from hydra_node.compute.engine.shares import Planner
+from hydra_node.compute.engine.shares import Planner, SampleCosts
 
 BATCH, STEPS, SETTLING_STEPS = 48, 50, 10
 EQUAL = {f"trainer{number}": 1.0 for number in range(16)}

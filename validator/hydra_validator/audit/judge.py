@@ -9,7 +9,7 @@ from functools import partial
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import training_terms
-from hydra_node.compute.engine.attachments import execution_hash
+from hydra_node.compute.engine.contribution import execution_hash
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.compute.inputs import input_bytes
 from hydra_node.errors import HydraError

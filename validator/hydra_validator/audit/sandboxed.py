@@ -20,10 +20,9 @@ from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel, check_first_gradient
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.state import TrainState, checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.compute.exact.fused.compiling import turn_to_compile
+from hydra_node.system.allocator import collecting_rarely
 
 
 @functools.cache
@@ -24,11 +24,10 @@ def compile_kernels() -> list[Any]:
     vector = np.zeros(0, np.float32)
     received = np.frombuffer(b"", np.float32)  # to Numba, a read-only array is another type
     factors = loops.AdamWFactors(*(zero for _ in loops.AdamWFactors._fields))
-    with turn_to_compile(loops.sum_of_squares):
+    with collecting_rarely():
         for gradient in (vector, received):
             loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero))
             loops.adamw(vector, gradient, vector, vector, factors)
-        loops.multiply(np.eye(2), np.eye(2))
-        for gradient in (vector, received):  # last, because its cache tells other processes that all are compiled
             loops.sum_of_squares(gradient)
+        loops.multiply(np.eye(2), np.eye(2))
     return [machine.run, loops.sgd, loops.adamw, loops.multiply, loops.sum_of_squares]

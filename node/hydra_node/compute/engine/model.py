@@ -23,6 +23,7 @@ MAX_THREAD_BYTES = 256 << 20
 """The most memory that each further thread may add. Larger micro-batches have instructions that are worth sharing."""
 MIN_THREAD_OPERATIONS = 1 << 26
 """A smaller micro-batch takes less time than the Python code around it, which only one thread can run at a time."""
+_SORTED_MICRO_BATCHES = 16  # read at once, so that samples of similar length can share a micro-batch
 
 
 class GradientMismatchError(HydraError):
@@ -191,6 +192,12 @@ class FlatModel(Model):
 
     def _gradient_run(self, batch: MicroBatch, totals: dict[str, Array]) -> execution.GraphRun:
         return execution.GraphRun(self.program.graphs[batch.bucket].gradient, self.inputs(batch), totals)
+
+
+def score_samples(model: FlatModel, samples: SampleSource) -> Iterator[Score]:
+    """Yield the score of each of the `samples` at a model's current weights, though not in the samples' order."""
+    for batch in samples.batches(_SORTED_MICRO_BATCHES * model.program.manifest.micro_batch):
+        yield from model.score_each(batch)
 
 
 def spare_memory(threads: int, free_bytes: float = math.inf) -> int:

@@ -1,5 +1,6 @@
 """The replicated training state, its serialization and its digest."""
 
+import json
 from dataclasses import dataclass
 from typing import Annotated, Self
 
@@ -14,7 +15,7 @@ from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.serialization import InvalidTensorsError, buffers, load, save
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, Vector, canonicalize
-from hydra_node.compute.spec import EngineSpec
+from hydra_node.compute.spec import MAX_SPEC_BYTES, EngineSpec
 from hydra_node.errors import HydraError
 
 _HEADER = "hydra"
@@ -38,13 +39,13 @@ class TrainState:
     @classmethod
     def start(cls, spec: EngineSpec, model: Model) -> Self:
         """Return the initial state, given a newly built `model`."""
-        optimizer = optimizers.build(spec, model.program.shapes(), model.threads)
+        optimizer = optimizers.build(spec, model.program.shapes())
         return cls(0, model.vector(), optimizer, SamplerState())
 
     @classmethod
-    def initial(cls, program: ProgramLayout, threads: int = 1) -> Self:
+    def initial(cls, program: ProgramLayout) -> Self:
         """Return the initial state, reading the weights from the program's files."""
-        optimizer = optimizers.build(program.spec, program.shapes(), threads)
+        optimizer = optimizers.build(program.spec, program.shapes())
         return cls(0, program.read_parameters(), optimizer, SamplerState())
 
     def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
@@ -71,10 +72,10 @@ class TrainState:
         return buffers(self._vectors(), {_HEADER: self._header().decode()})
 
     @classmethod
-    def from_bytes(cls, program: ProgramLayout, data: bytes | memoryview, threads: int = 1) -> Self:
+    def from_bytes(cls, program: ProgramLayout, data: bytes | memoryview) -> Self:
         """Deserialize the output of `to_bytes` and validate it against the program. The result may alias `data`."""
         size = program.spec.parameters
-        optimizer = optimizers.build(program.spec, program.shapes(), threads)
+        optimizer = optimizers.build(program.spec, program.shapes())
         try:
             vectors, metadata = load(data)
             header = msgspec.json.decode(metadata[_HEADER], type=_Header)
@@ -100,6 +101,26 @@ class TrainState:
 def max_state_bytes(spec: EngineSpec) -> int:
     """Return an upper bound on the size of a job's serialized state."""
     return 4 * STATE_VECTORS * spec.parameters + _MAX_HEADER_BYTES
+
+
+def checkpoint_buffers(program: ProgramLayout, parameters: Vector, step: int) -> list[memoryview]:
+    """Return the consecutive parts of a safetensors file with the weights after `step` steps, without copying."""
+    metadata = json.dumps({"spec": program.spec.to_dict(), "step": step}, sort_keys=True)
+    return buffers(program.unflatten(parameters), {"hydra": metadata})
+
+
+def read_checkpoint(program: ProgramLayout, data: bytes) -> Vector:
+    """Return the flat parameters in a file from `checkpoint_buffers`. Raises InvalidStateError for any other file."""
+    shapes = program.shapes()
+    # No other thread runs while the header is parsed. Escapes lengthen the spec and the names in it.
+    max_header_bytes = 3 * MAX_SPEC_BYTES + sum(12 * len(name) + 256 for name in shapes)
+    try:
+        tensors, _ = load(data, max_header_bytes)
+    except InvalidTensorsError as error:
+        raise InvalidStateError(f"the checkpoint is malformed: {error}") from error
+    if {name: tensor.shape for name, tensor in tensors.items()} != shapes:
+        raise InvalidStateError("the checkpoint does not match this job's model")
+    return np.concatenate([tensors[name].reshape(-1) for name in shapes], dtype=np.float32)
 
 
 class _Header(msgspec.Struct):

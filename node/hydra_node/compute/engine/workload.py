@@ -20,11 +20,9 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, length
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.attachments import attachment
-from hydra_node.compute.engine.contribution import contribution
+from hydra_node.compute.engine.contribution import attachment, contribution
 from hydra_node.compute.engine.model import Gradient, Model
-from hydra_node.compute.engine.sample_costs import SampleCosts
-from hydra_node.compute.engine.shares import Planner, SamplerPlanValidator
+from hydra_node.compute.engine.shares import Planner, SampleCosts, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.exact.execution import cancellation_check
@@ -77,7 +75,7 @@ class WorkerOptions:
         cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by pausing between micro-batches.
         device: Where gradients are computed: "cpu" or "opencl:N".
         memory_limit: Maximum resident memory in bytes, including the sandbox; a larger job is refused.
-        threads: CPU threads that compute gradients and optimizer steps.
+        threads: CPU threads that compute gradients.
         remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.
     """
 
@@ -242,8 +240,7 @@ class TrainingWorkload:
 
     async def restore(self, step: int, state: memoryview) -> bytes:
         """Load a state saved before `step` and return its digest; raise InvalidStateError for any other state."""
-        model = self._model
-        restored = await self._in_thread(lambda: TrainState.from_bytes(model.program, state, model.threads))
+        restored = await self._in_thread(lambda: TrainState.from_bytes(self.program, state))
         if restored.step != step:
             raise InvalidStateError(f"received a state for step {restored.step}", expected=f"step {step}")
         return await self.resume(restored)

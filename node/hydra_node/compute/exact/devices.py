@@ -11,7 +11,6 @@ import re
 import time
 import weakref
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from types import ModuleType
 
 import numpy as np
@@ -32,23 +31,6 @@ _BENCHMARK_SECONDS = 0.04  # Windows counts CPU time in ticks of 16 ms
 
 _caught: set[str] = set()
 """The devices that have given a wrong bit for a model. This process does not use them again."""
-
-
-@dataclass(frozen=True)
-class DeviceCheck:
-    """Whether an OpenCL device may be used.
-
-    Attributes:
-        device: The device's name, such as "opencl:0".
-        description: The device's model, driver and memory.
-        fault: Why the device may not be used; empty if it has passed the self-test.
-        speed: The result of `speed`, or 0 for a device with a fault.
-    """
-
-    device: str
-    description: str
-    fault: str
-    speed: float
 
 
 def require(requested: str) -> None:
@@ -157,20 +139,13 @@ class GuardedExecutor(Executor):
             totals[name][...] = values
 
 
-def survey() -> list[DeviceCheck]:
-    """Test and time every OpenCL device. This needs the extra `gpu`, and takes as long as the drivers compile.
+def describe_opencl_devices() -> dict[str, str]:
+    """Return the model, driver and memory of each OpenCL device, by names such as "opencl:0".
 
     Raises:
         DeviceError: The system has no OpenCL library.
     """
-    verdicts = []
-    for name, device in _drivers().devices().items():
-        try:
-            _check(name)
-            verdicts.append(DeviceCheck(name, device.description, "", speed(name)))
-        except DeviceError as error:
-            verdicts.append(DeviceCheck(name, device.description, error.what, 0.0))
-    return verdicts
+    return {name: device.description for name, device in _drivers().devices().items()}
 
 
 def fault_of(name: str) -> str:

@@ -24,21 +24,6 @@ from hydra_node.compute.exact.symbolic import Recorder, to_array, to_frozen
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.errors import UnsupportedModelError
 
-__all__ = [
-    "Batch",
-    "Loss",
-    "Traced",
-    "UnsupportedOperatorError",
-    "named_scores",
-    "per_sample_losses",
-    "state",
-    "state_tensors",
-    "trace_forward",
-    "trace_gradient",
-    "trace_gradient_and_scores",
-    "unfused",
-]
-
 Batch = Mapping[str, Tensor]
 """Named tensors whose first axis spans the same B samples."""
 Loss = Callable[[Any, Any], Tensor | Mapping[str, Tensor]]

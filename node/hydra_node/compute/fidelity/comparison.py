@@ -26,7 +26,7 @@ from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.symbolic import to_array, traced_dtype
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.fidelity import eager
-from hydra_node.compute.fidelity.unrounded import UnroundedExecutor
+from hydra_node.compute.fidelity.eager import UnroundedExecutor
 from hydra_node.errors import UnsupportedModelError
 
 TOLERANCE = 1e-4  # of a tensor's norm; less than one rounding to 12 bits

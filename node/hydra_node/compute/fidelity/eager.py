@@ -1,7 +1,7 @@
 """Run a module in plain torch, with just enough control that the result can be compared with a graph's."""
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -11,8 +11,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.builder import Builder, Value
-from hydra_node.compute.exact.graph import Array, Shape
+from hydra_node.compute.exact.graph import Array, Node, Operator, Shape
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
+from hydra_node.compute.exact.reference import ReferenceExecutor
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array
 
@@ -124,3 +125,23 @@ def _draw(draws: Draws, func: OpOverload, args: Sequence[Any], kwargs: Mapping[s
 
 def _as_tuple(results: Tensor | tuple[Tensor, ...]) -> tuple[Tensor, ...]:
     return results if isinstance(results, tuple) else (results,)
+
+
+# Only the product matters to the result. The others are replaced because their definitions are slow.
+_ORDINARY: dict[Operator, Callable[..., Tensor]] = {
+    Operator.MATMUL: lambda left, right: left @ right.mT,
+    Operator.SUM: lambda values: values.sum(-1, dtype=values.dtype),
+    Operator.MAX: lambda values: values.amax(-1),
+    Operator.MAXIMUM: torch.maximum,
+    Operator.EXP: torch.exp,
+    Operator.LOG: torch.log,
+}
+
+
+class UnroundedExecutor(ReferenceExecutor):
+    """Computes the function that a graph describes as precisely as torch would. Its bits depend on the machine."""
+
+    def _compute(self, node: Node, operands: Sequence[Tensor]) -> Tensor:
+        if node.operator in _ORDINARY:
+            return _ORDINARY[node.operator](*operands)
+        return super()._compute(node, operands)

@@ -4,8 +4,7 @@ Each operator is one correctly rounded IEEE 754 operation. Numba neither fuses n
 reorders them unless it is given `fastmath`, so the result is the same on every processor.
 """
 
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar, cast
 
 import numba
@@ -15,7 +14,6 @@ import numpy.typing as npt
 Vector = npt.NDArray[np.float32]
 Matrix = npt.NDArray[np.float64]
 
-MIN_THREAD_ELEMENTS = 1 << 18  # fewer are updated in less time than it takes to start a thread
 LANES = 256
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
@@ -96,16 +94,3 @@ def multiply(left: Matrix, right: Matrix) -> Matrix:
             for column in range(right.shape[1]):
                 product[row, column] += factor * right[term, column]
     return product
-
-
-def run(loop: Callable[..., None], vectors: Sequence[Vector], factors: Any, threads: int) -> None:
-    """Call `loop(*vectors, factors)`, divided among up to `threads` threads."""
-    size = len(vectors[0])
-    assert all(vector.shape == (size,) for vector in vectors), "compiled loops do not check their indices"
-    parts = min(threads, size // MIN_THREAD_ELEMENTS)
-    if parts <= 1:
-        loop(*vectors, factors)
-        return
-    pieces = [np.array_split(vector, parts) for vector in vectors]
-    with ThreadPoolExecutor(parts, thread_name_prefix="optimizer") as pool:
-        list(pool.map(loop, *pieces, [factors] * parts))

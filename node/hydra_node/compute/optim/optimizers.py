@@ -1,4 +1,4 @@
-"""Optimizers on a flat vector that give the same bits on every processor and with any number of threads.
+"""Optimizers on a flat vector that give the same bits on every processor.
 
 IEEE 754 rounds +, -, *, / and the square root correctly, so the order of operations fixes the result. Nothing else is
 used: `pow` and `cos` differ between math libraries.
@@ -27,7 +27,6 @@ class Optimizer:
         size: The length of the parameter vector.
         steps: The length of the learning rate schedule, in steps.
         max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
-        threads: The CPU threads to use.
         shapes: The shape of each parameter by its name, in the order of the vector. Only Muon reads the shapes.
         slots: The optimizer's state, in vectors of `size` elements.
     """
@@ -36,7 +35,6 @@ class Optimizer:
     size: int
     steps: int
     max_grad_norm: float = 0.0
-    threads: int = 1
     shapes: Shapes = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -45,6 +43,8 @@ class Optimizer:
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
         """Apply the gradient of `step`, which counts from zero, to `parameters`."""
+        vectors = (parameters, gradient, *self.slots.values())
+        assert all(vector.shape == (self.size,) for vector in vectors), "compiled loops do not check their indices"
         if self.max_grad_norm:
             gradient = _clip(gradient, self.max_grad_norm)
         settings = self.settings
@@ -68,7 +68,7 @@ class Optimizer:
         """Update `parameters` in place by SGD with momentum (Polyak 1964), as `torch.optim.SGD` does."""
         lr = self._scheduled_lr(settings, step)
         factors = loops.SgdFactors(np.float32(lr), np.float32(settings.momentum), np.float32(settings.weight_decay))
-        loops.run(loops.sgd, (parameters, gradient, self.slots["velocity"]), factors, self.threads)
+        loops.sgd(parameters, gradient, self.slots["velocity"], factors)
 
     def _adamw(self, settings: AdamWSpec, step: int, parameters: Vector, gradient: Vector) -> None:
         """Apply AdamW's update (Loshchilov and Hutter 2019, algorithm 2)."""
@@ -84,8 +84,7 @@ class Optimizer:
             decay=np.float32(1.0 - lr * settings.weight_decay),
             step_size=np.float32(lr / (1.0 - _power(settings.beta1, updates))),
         )
-        vectors = (parameters, gradient, self.slots["mean"], self.slots["square"])
-        loops.run(loops.adamw, vectors, factors, self.threads)
+        loops.adamw(parameters, gradient, self.slots["mean"], self.slots["square"], factors)
 
     @np.errstate(all="ignore")
     def _muon(self, settings: MuonSpec, step: int, parameters: Vector, gradient: Vector) -> None:
@@ -101,9 +100,9 @@ class Optimizer:
             weights[name][:] = starts[name] - direction * np.float32(lr * muon.rate_factor(name))
 
 
-def build(spec: EngineSpec, shapes: Shapes, threads: int = 1) -> Optimizer:
+def build(spec: EngineSpec, shapes: Shapes) -> Optimizer:
     """Create the optimizer of a job's replicated state, given the `shapes` of the job's parameters by name."""
-    return Optimizer(spec.optimizer, spec.parameters, spec.steps, spec.max_grad_norm, threads, shapes)
+    return Optimizer(spec.optimizer, spec.parameters, spec.steps, spec.max_grad_norm, shapes)
 
 
 def norm(vector: Vector) -> float:

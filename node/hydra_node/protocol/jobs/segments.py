@@ -57,7 +57,7 @@ class SignedStep(msgspec.Struct, frozen=True):
 
     def metrics(self) -> StepMetrics:
         """Return the step's point on the learning curves: the signed losses, weighted by samples."""
-        from hydra_node.compute.engine.attachments import attached_loss  # imports the kernels
+        from hydra_node.compute.engine.contribution import attached_loss  # imports the kernels
 
         total = 0.0
         for samples, attached in zip(self.record.samples, self.record.attachments, strict=True):

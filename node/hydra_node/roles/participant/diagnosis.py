@@ -126,15 +126,17 @@ def check_devices() -> list[Finding]:
     if not extras.installed(extras.Extra.GPU):
         return [Finding("opencl", 'not checked; to use a GPU, run in the Hydra checkout: pip install ".[gpu]"')]
     try:
-        verdicts = devices.survey()
+        descriptions = devices.describe_opencl_devices()
     except HydraError as error:
         return [Finding("opencl", str(error))]
     findings = []
-    for verdict in verdicts:
-        fault = verdict.fault or _fault_in_sandbox(verdict.device)
-        passed = f"passes the self-test; {_format_speed(verdict.speed)}; {confinement.shortfall(Reach.OPENCL)}"
-        outcome = f"will not be used: {fault}" if fault else passed
-        findings.append(Finding(verdict.device, f"{verdict.description} {outcome}"))
+    for device, description in descriptions.items():
+        if fault := devices.fault_of(device) or _fault_in_sandbox(device):
+            outcome = f"will not be used: {fault}"
+        else:
+            speed = _format_speed(devices.speed(device))
+            outcome = f"passes the self-test; {speed}; {confinement.shortfall(Reach.OPENCL)}"
+        findings.append(Finding(device, f"{description} {outcome}"))
     return findings or [Finding("opencl", "no device; to use a GPU, install its vendor's OpenCL driver")]
 
 

@@ -227,10 +227,9 @@ class TrainingSession:
         """Return to the state at the head. Only a founder downloads it; others can get a snapshot from the swarm."""
         part = self._part
         head = part.head
-        threads = self._options.worker.threads
-        state = await asyncio.to_thread(self._journal.rebuild, self._workload.program, head.step, head.state, threads)
+        state = await asyncio.to_thread(self._journal.rebuild, self._workload.program, head.step, head.state)
         if state is None and part.is_founding:
-            state = await self._download_state(head, threads)
+            state = await self._download_state(head)
         if state is None:
             return
         # With the head's place in the log, this trainer catches up by steps. Without it, it needs a snapshot.
@@ -343,7 +342,7 @@ class TrainingSession:
         assert self._loaded is not None, "training needs the context `loaded`"
         return self._loaded
 
-    async def _download_state(self, head: CertifiedHead, threads: int) -> TrainState | None:
+    async def _download_state(self, head: CertifiedHead) -> TrainState | None:
         monitor = self._monitor
         text = f"job {monitor.job_id}: downloading the checkpoint after {pluralize(head.step, 'step')}"
         monitor.report(Notice(text, Topic.FETCHING_CHECKPOINT, details={"steps": head.step}))
@@ -351,7 +350,7 @@ class TrainingSession:
         async def download() -> TrainState | None:
             while True:
                 program = self._workload.program
-                state = await self._sources.download_state(program, head.step, head.state, self._journal, threads)
+                state = await self._sources.download_state(program, head.step, head.state, self._journal)
                 if state is not None:
                     return state
                 await asyncio.sleep(TICK_SECONDS)

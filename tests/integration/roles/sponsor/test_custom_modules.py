@@ -11,8 +11,8 @@ from torch.utils.data import TensorDataset
 
 from harness.planning import plan_request
 from harness.single_process import train_single
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.errors import HydraError

@@ -9,7 +9,7 @@ import pytest
 
 from harness.planning import store_program
 from harness.single_process import evaluate, train_single
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions

@@ -18,8 +18,8 @@ from sklearn.datasets import load_iris
 from harness.planning import plan_request, store_program
 from harness.single_process import evaluate, train_single
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import images, items, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save

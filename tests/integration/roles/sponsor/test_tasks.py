@@ -11,7 +11,7 @@ from harness.job_data import read_job
 from harness.plain_finetune import PlainModel
 from harness.planning import store_program
 from harness.single_process import evaluate, train_single
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.columns import Column

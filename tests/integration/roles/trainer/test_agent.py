@@ -11,7 +11,7 @@ from harness.single_process import train_single
 from hydra_node.chain.bindings.events import Certified, JobOpened
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.state import read_checkpoint
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS

@@ -16,7 +16,6 @@ from torch.nn import functional
 from harness.single_process import evaluate
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, read_checkpoint
 from hydra_node.compute.engine.model import (
     FlatModel,
     Gradient,
@@ -25,7 +24,7 @@ from hydra_node.compute.engine.model import (
     check_first_gradient,
 )
 from hydra_node.compute.engine.serialization import save
-from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.engine.state import InvalidStateError, TrainState, checkpoint_buffers, read_checkpoint
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.errors import HydraError

@@ -17,7 +17,7 @@ from examples.demo.adversaries.trainer import CheatingWorkload
 from harness.single_process import train_single
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler_state import InvalidPlanError
-from hydra_node.compute.engine.attachments import attached_loss
+from hydra_node.compute.engine.contribution import attached_loss
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import InvalidStateError, TrainState

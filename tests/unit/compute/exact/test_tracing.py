@@ -12,6 +12,7 @@ from torch.nn import functional
 from torch.utils.checkpoint import checkpoint
 
 from hydra_node.compute.exact import tracing
+from hydra_node.compute.exact.builder import UnsupportedOperatorError
 from hydra_node.errors import UnsupportedModelError
 from tests.support.exact.comparison import exact_gradient, run_everywhere
 
@@ -41,7 +42,7 @@ def trace(function, module=None):
     ],
 )
 def test_a_refusal_names_the_cause_and_the_line(function, reason):
-    with pytest.raises(tracing.UnsupportedOperatorError, match=reason) as refusal:
+    with pytest.raises(UnsupportedOperatorError, match=reason) as refusal:
         trace(function)
     assert f"test_tracing.py, line {function.__code__.co_firstlineno}" in str(refusal.value)
 
@@ -59,14 +60,14 @@ def with_table():
 )
 def test_a_buffer_may_not_carry_anything_to_the_next_call(content):
     module = with_table()
-    with pytest.raises(tracing.UnsupportedOperatorError, match="in place"):
+    with pytest.raises(UnsupportedOperatorError, match="in place"):
         trace(lambda y: (y * module.table.copy_(content(module, y).detach())).sum(1), module)
 
 
 @pytest.mark.parametrize("tracks_statistics", [True, False])
 def test_batch_normalization_must_be_frozen(tracks_statistics):
     module = nn.BatchNorm1d(3, track_running_stats=tracks_statistics)
-    with pytest.raises(tracing.UnsupportedOperatorError, match=r"call \.eval\(\)"):
+    with pytest.raises(UnsupportedOperatorError, match=r"call \.eval\(\)"):
         trace(lambda y: y.sum(1), module)
 
 
@@ -83,7 +84,7 @@ def test_a_wrong_loss_is_explained(function, reason):
 def test_a_second_name_for_trained_memory_is_refused(alias):
     module = nn.Linear(3, 3)
     module.alias = alias(module.weight.detach())
-    with pytest.raises(tracing.UnsupportedOperatorError, match="shares its memory"):
+    with pytest.raises(UnsupportedOperatorError, match="shares its memory"):
         trace(lambda y: y.sum(1) * module.alias.sum(), module)
 
 
@@ -169,12 +170,19 @@ def test_dropout_masks_are_unbiased_and_independent(probability):
     np.testing.assert_allclose(np.corrcoef(with_neighbors), np.eye(12), atol=0.03)
 
 
-def test_normal_noise_has_its_mean_and_deviation():
-    def draw(_module, batch):
-        return {"noise": torch.distributions.Normal(batch["x"] * 3, 2.0).rsample()}
-
+@pytest.mark.parametrize(
+    "draw",
+    [
+        lambda ones: torch.distributions.Normal(ones * 3, 2.0).rsample(),
+        lambda ones: ones.clone().normal_(3, 2),
+        lambda ones: torch.normal(ones * 3, 2),
+        lambda ones: torch.normal(3, ones * 2),
+        lambda ones: torch.normal(3, 2, ones.shape),
+    ],
+)
+def test_normal_noise_has_its_mean_and_deviation(draw):
     ones = torch.ones(2, 20_000)
-    graph, constants = tracing.trace_forward(nn.Identity(), draw, {"x": ones})
+    graph, constants = tracing.trace_forward(nn.Identity(), lambda _, batch: {"noise": draw(batch["x"])}, {"x": ones})
     inputs = {"batch/x": ones.numpy(), "key": np.array([0, 1], np.int32)}
     noise = run_everywhere(graph, inputs | constants)["noise"]
     assert (noise.mean(), noise.std()) == pytest.approx((3, 2), abs=0.05)

@@ -20,9 +20,9 @@ def vectors(count: int) -> np.ndarray:
     return np.random.default_rng(2).integers(-1000, 1000, (count, SIZE)).astype(np.float32) / np.float32(1000)
 
 
-def train(settings: AdamWSpec, threads: int = 1) -> np.ndarray:
+def train(settings: AdamWSpec) -> np.ndarray:
     parameters, *gradients = vectors(6)
-    optimizer = Optimizer(settings, SIZE, steps=5, threads=threads, shapes=SHAPES)
+    optimizer = Optimizer(settings, SIZE, steps=5, shapes=SHAPES)
     for step, gradient in enumerate(gradients):
         optimizer.update(step, parameters, gradient)
     return parameters
@@ -59,9 +59,8 @@ def test_a_feature_with_huge_gradients_does_not_take_over_the_update(name: str, 
     assert np.mean(update[feature] ** 2) < 2 * np.mean(update**2)
 
 
-@pytest.mark.parametrize("threads", [1, 3])
-def test_every_machine_computes_the_same_bits(threads: int) -> None:
-    assert blake3(train(MuonSpec(**SETTINGS), threads).tobytes()).hexdigest()[:16] == "19522daf5edfa174"
+def test_every_machine_computes_the_same_bits() -> None:
+    assert blake3(train(MuonSpec(**SETTINGS)).tobytes()).hexdigest()[:16] == "19522daf5edfa174"
 
 
 @pytest.mark.parametrize("scale", [0.0, 1e-30, 1.0, 3e38])

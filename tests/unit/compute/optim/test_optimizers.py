@@ -94,20 +94,6 @@ def test_compiled_loops_round_every_operation_separately() -> None:
     assert np.stack([parameters, mean]).tobytes() == expected.tobytes()
 
 
-@pytest.mark.parametrize("settings", [SGD, ADAMW])
-def test_threads_do_not_change_an_update(settings: SgdSpec | AdamWSpec) -> None:
-    size = 3 * loops.MIN_THREAD_ELEMENTS + 10_001
-    gradient = np.random.default_rng(2).normal(size=size).astype(np.float32)
-    results = set()
-    for threads in (1, 3):
-        parameters = np.ones(size, np.float32)
-        optimizer = optimizers.Optimizer(settings, size, 10, threads=threads)
-        optimizer.update(0, parameters, gradient)
-        assert (parameters != 1).mean() > 0.99
-        results.add(parameters.tobytes())
-    assert len(results) == 1
-
-
 def test_norm_is_accurate_where_float32_would_overflow() -> None:
     vector = np.random.default_rng(3).normal(scale=1e30, size=1000).astype(np.float32)
     assert optimizers.norm(vector) == pytest.approx(np.linalg.norm(vector.astype(np.float64)), rel=1e-12)

@@ -16,8 +16,8 @@ from hydra_node.chain.bindings.events import Accepted, Accused, JobOpened
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
 from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
-from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
+from hydra_node.compute.engine.state import read_checkpoint
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of

@@ -20,11 +20,11 @@ import numpy as np
 from hydra_node.compute.exact.execution import CPU, Executor, GraphRun, cancellation_check
 from hydra_node.compute.exact.fused import bytecode, jit, machine, planner
 from hydra_node.compute.exact.fused.bytecode import Chain
-from hydra_node.compute.exact.fused.compiling import turn_to_compile
 from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
 from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, stored_array, widen
+from hydra_node.system.allocator import collecting_rarely
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 OPERATIONS_PER_PART = 1 << 35  # about a second. Compiled code notices neither Ctrl-C nor a canceled step.
@@ -159,7 +159,7 @@ def _allocate(size: int) -> Array:
 def compile_machine() -> None:
     """Compile `machine.run`, or load it from Numba's cache."""
     no_words = np.zeros(0, np.int64)
-    with turn_to_compile(machine.run):
+    with collecting_rarely():
         machine.run(no_words, no_words, 0, 0, np.zeros((0, 2), np.int64))
 
 

@@ -1,6 +1,7 @@
 """Random numbers as a hash of a sample's key, so that they do not depend on the machine or on a sample's row."""
 
 import math
+from typing import Any
 
 import torch
 
@@ -39,6 +40,7 @@ class KeyedRandom:
             "rand_like": lambda like: self._uniform(like.shape),
             "randn_like": lambda like: self._normal(like.shape),
             "uniform": lambda like, low=0.0, high=1.0: self._uniform(like.shape) * (high - low) + low,
+            "normal": self._scaled_normal,
             "bernoulli": self._bernoulli,
             "native_dropout": self._dropout,
             "lt": self._less,
@@ -62,6 +64,18 @@ class KeyedRandom:
         """Transform two uniform numbers (Box and Muller 1958)."""
         radius = ((1 - self._uniform(shape)).apply(Operator.LOG) * -2).apply(Operator.SQRT)
         return radius * (self._uniform(shape) * math.tau).apply(Operator.COS)
+
+    def _scaled_normal(self, *arguments: Any) -> Value:
+        match arguments:
+            case (Value() as like, center, deviation):  # Tensor.normal_
+                shape = like.shape
+            case (center, deviation, size):
+                shape = tuple(size)
+            case _:
+                center, deviation = arguments
+                shape = (center + deviation).shape
+        numbers: Value = self._normal(shape) * deviation + center
+        return numbers
 
     def _bernoulli(self, like: Value, probability: Operand | None = None) -> Value:
         chosen = self._uniform(like.shape) < (like if probability is None else probability)

@@ -16,9 +16,8 @@ import joblib
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.state import TrainState, checkpoint_buffers
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.errors import HydraError

@@ -19,7 +19,7 @@ import msgspec
 from hydra_node.compute.engine import profiler, tab_memory
 from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs, Program
-from hydra_node.compute.engine.sample_costs import SampleCosts
+from hydra_node.compute.engine.shares import SampleCosts
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import sharded

@@ -13,8 +13,8 @@ from hydra_node.chain.bindings.events import Accused, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, read_checkpoint
 from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state import checkpoint_buffers, read_checkpoint
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec

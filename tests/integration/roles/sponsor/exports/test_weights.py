@@ -7,7 +7,7 @@ import torch
 import transformers
 
 from harness.planning import store_program
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column

@@ -6,8 +6,7 @@ from collections.abc import Callable
 import joblib
 
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.evaluate import read_checkpoint
-from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError
+from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, read_checkpoint
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer

@@ -48,3 +48,13 @@ def _is_untrained(layer: _NormBase) -> bool:
     # Trying a new model on a batch or two changes its statistics, but they remain mostly the initial ones.
     batches = int(layer.num_batches_tracked or 0)
     return batches > 0 and layer.momentum is not None and (1 - layer.momentum) ** batches > 0.5
+
+
+def refuse_gradient_hooks(module: nn.Module) -> None:
+    """Raise UnsupportedModelError if a trainable parameter has a hook."""
+    for name, parameter in module.named_parameters():
+        if parameter.requires_grad and (parameter._backward_hooks or parameter._post_accumulate_grad_hooks):
+            raise UnsupportedModelError(
+                f"the parameter {name!r} has a gradient hook, which exact training would not run",
+                remedy="remove it. To mask a gradient, use torch.where(mask, weight, weight.detach()) in forward",
+            )
