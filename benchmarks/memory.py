@@ -76,7 +76,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
     """Write the program into `folder`, and return its sizes and what the planner counts."""
     from hydra_node.models import packaging
     from hydra_node.models.huggingface import base_model
-    from hydra_node.models.huggingface.tasks.generation import language_loss
+    from hydra_node.models.huggingface.tasks.language_modeling import language_loss
     from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
     from hydra_node.models.memory_plan import Budget, candidate_plans
     from hydra_node.models.recipe import Task, TransformersRecipe

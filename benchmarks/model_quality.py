@@ -40,8 +40,8 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.row_keys import row_key
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.comparison import measure
 from hydra_node.evaluation.curve import ValidationCurve, checkpoint_spacing

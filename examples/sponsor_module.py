@@ -55,7 +55,7 @@ request = hydra_node.JobRequest(
     details=arguments.dry_run,
     training=hydra_node.TrainingOptions(steps=arguments.steps, lr=0.02, min_trainers=arguments.trainers),
 )
-client = hydra_node.Client(on_event=hydra_node.events.show)
+client = hydra_node.Client(on_event=hydra_node.events.print_event)
 
 if arguments.dry_run:
     client.plan_job(request)

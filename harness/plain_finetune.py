@@ -17,7 +17,7 @@ from harness.job_data import JobData
 from hydra_node.compute.spec import AdamWSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
-from hydra_node.models.huggingface import token_rows
+from hydra_node.models.huggingface import trainable_tokens
 from hydra_node.models.recipe import Task
 
 IGNORE = -100
@@ -102,7 +102,7 @@ class PlainModel:
                 model, peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=targets, fan_in_fan_out=transposed)
             )
             if self.settings.trained_tokens:
-                token_rows.make_trainable(model, self.settings.trained_tokens)
+                trainable_tokens.make_trainable(model, self.settings.trained_tokens)
             adapters = {name: torch.from_numpy(each) for name, each in self.data.adapters.items()}
             unexpected = self.model.load_state_dict(adapters, strict=False).unexpected_keys
             assert not unexpected, unexpected
@@ -215,7 +215,7 @@ def compare(folder: Path, data: JobData, add: Callable[..., None], note: Callabl
 
 
 def _merge_token_rows(model: Any) -> None:
-    """Add what was learned since `token_rows.make_trainable` to the model's weights, and restore its layers."""
+    """Add what was learned since `trainable_tokens.make_trainable` to the model's weights, and restore its layers."""
     output = model.get_output_embeddings()
     embedding = model.get_input_embeddings()
     with torch.no_grad():

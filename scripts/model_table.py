@@ -18,10 +18,10 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.draft import IGNORE_INDEX, classification_loss
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.tasks.generation import language_loss
-from hydra_node.models.huggingface.tasks.labeling import TextClassification
-from hydra_node.models.huggingface.tasks.speech import transcript_loss
+from hydra_node.models.huggingface.tasks.language_modeling import language_loss
 from hydra_node.models.huggingface.tasks.text import PADDING
+from hydra_node.models.huggingface.tasks.text_classification import TextClassification
+from hydra_node.models.huggingface.tasks.transcription import transcript_loss
 from hydra_node.models.huggingface.tasks.whisper import encode_sound
 from hydra_node.models.recipe import Task, TransformersRecipe
 
@@ -169,7 +169,7 @@ def save(name: str, folder: Path) -> Path:
     config = transformers.AutoConfig.for_model(name, **settings)
     classes = (
         transformers.MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING if config.sub_configs else {},
-        getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING"),
+        getattr(transformers, f"MODEL_FOR_{task.traits.model_kind}_MAPPING"),
         transformers.MODEL_MAPPING,
     )
     model_class = next(each[type(config)] for each in classes if type(config) in each)

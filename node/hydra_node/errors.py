@@ -39,7 +39,7 @@ class HydraError(Exception):
     def respell(self, names: Mapping[str, str]) -> None:
         """Replace each flag in the message that is a key of `names`. This undoes any earlier call."""
         self._with_flags = self._with_flags or (self.what, self.expected, self.remedy)
-        self.what, self.expected, self.remedy = (respelled(part, names) for part in self._with_flags)
+        self.what, self.expected, self.remedy = (respell_flags(part, names) for part in self._with_flags)
 
     def __str__(self) -> str:
         parts = [self.what]
@@ -50,7 +50,7 @@ class HydraError(Exception):
         return printable("; ".join(parts))
 
 
-def respelled(text: str, names: Mapping[str, str]) -> str:
+def respell_flags(text: str, names: Mapping[str, str]) -> str:
     """Return `text` with each flag that is a key of `names` written as an argument of Python or a key of TOML."""
 
     def spell(found: re.Match[str]) -> str:

@@ -190,22 +190,22 @@ current_listener = ContextVar[Listener]("current_listener", default=lambda _even
 """The listener of the operation that the calling code is part of. A loop deep inside a library needs no parameter."""
 
 
-def begin_stage(message: str) -> None:
+def report_stage(message: str) -> None:
     """Report a `Busy` event from code that has no listener at hand. Outside an operation, this does nothing."""
     current_listener.get()(Busy(message))
 
 
-def counted(items: Iterable[T], total: int, stage: str, unit: str = "rows") -> Iterator[T]:
+def with_progress(items: Iterable[T], total: int, stage: str, unit: str = "rows") -> Iterator[T]:
     """Yield `total` items, and report how many of them are done, at the start and then every few seconds."""
     due_at = 0.0
     for done, item in enumerate(items):
         if time.monotonic() >= due_at:
             due_at = time.monotonic() + COUNT_SECONDS
-            begin_stage(f"{stage}: {done:,} of {total:,} {unit}")
+            report_stage(f"{stage}: {done:,} of {total:,} {unit}")
         yield item
 
 
-def show(event: Event) -> None:
+def print_event(event: Event) -> None:
     """Print an event's message, if it has one. Pass this as `on_event` to see what the command line would print."""
     if event.message:
         print(event, flush=True)  # noqa: T201  the caller asked for printing

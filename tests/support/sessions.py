@@ -4,12 +4,12 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.client.client import Client
-from hydra_node.events import Listener, show
+from hydra_node.events import Listener, print_event
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 
 
-def client_on(chain: Any, home: Path, on_event: Listener = show) -> Client:
+def client_on(chain: Any, home: Path, on_event: Listener = print_event) -> Client:
     """Return a client whose wallet and network are those of `chain`."""
     client = Client(Config(home=home), on_event=on_event)
     client.session.signer = chain

@@ -15,7 +15,7 @@ def open_client(*, as_json: bool, on_event: events.Listener = lambda _: None) ->
     Raises:
         HydraError: The configured chain is not a devnet.
     """
-    show = _print_json if as_json else events.show
+    show = _print_json if as_json else events.print_event
 
     def report(event: events.Event) -> None:
         show(event)

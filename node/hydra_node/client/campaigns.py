@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from hydra_node.client.datasets import Dataset
-from hydra_node.client.escrow import Escrowed
+from hydra_node.client.escrow import EscrowHandle
 from hydra_node.client.submissions import Submission
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
@@ -19,7 +19,7 @@ from hydra_node.system.spelling import api_class
 
 
 @api_class
-class Campaign(Escrowed[Dataset]):
+class Campaign(EscrowHandle[Dataset]):
     """A call for data. Get one from `Client.create_campaign` or `Client.campaign`. `wait` returns the reviewed data."""
 
     def submit(

@@ -65,7 +65,7 @@ class Client:
         config: Where the wallet and the chain are. Default: `Config.load()`, as on the command line.
         password: The wallet's password. Default: from `config.password_file`, HYDRA_PASSWORD or a terminal's prompt.
             A hosted network needs none.
-        on_event: Receives every event, possibly in another thread. `hydra_node.events.show` prints them. By default,
+        on_event: Receives every event, possibly in another thread. `events.print_event` prints them. By default,
             nothing is printed.
         confirm: Receives a question before tokens are spent or data is published. Unless it returns True, the call
             ends with a `HydraError`. By default, nothing is asked.

@@ -49,7 +49,7 @@ class Handle(ABC, Generic[T]):
     async def _follow(self, report: Listener) -> T: ...
 
 
-class Escrowed(Handle[T]):
+class EscrowHandle(Handle[T]):
     """A job or a campaign."""
 
     def cancel(self) -> None:

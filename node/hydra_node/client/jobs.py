@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hydra_node.client.escrow import Escrowed
+from hydra_node.client.escrow import EscrowHandle
 from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.events import Listener, ModelExported
 from hydra_node.roles.participant.status import JobStatus, job_status
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @api_class
-class Job(Escrowed["Job"]):
+class Job(EscrowHandle["Job"]):
     """A training job. Get one from `Client.create_job` or `Client.job`. `wait` returns the job once it is settled."""
 
     def status(self) -> JobStatus:

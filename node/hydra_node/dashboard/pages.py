@@ -18,7 +18,7 @@ from hydra_node.datasets.columns import with_role
 from hydra_node.errors import printable
 from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Plan
-from hydra_node.models.exported.script import placeholders_of
+from hydra_node.models.exported.script import script_placeholders
 from hydra_node.models.recipe import RECIPE_FILE, NetworkRecipe
 from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
@@ -90,7 +90,7 @@ def describe_task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
 
 def model_inputs(export: Path) -> dict[str, Any]:
     """Return what the script of the model in the folder `export` takes and, for a table, the columns of a row."""
-    inputs = placeholders_of(export)
+    inputs = script_placeholders(export)
     recipe = load_record(export / RECIPE_FILE, NetworkRecipe) if inputs == ["ROWS.csv"] else None
     return {"inputs": inputs, "input_columns": with_role(recipe.columns, "input") if recipe else []}
 

@@ -41,7 +41,7 @@ _SPEAKERS = {"system", "user", "assistant"}
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b\u2028-\u202e\u2060-\u2069\ufeff]")
 
 
-def is_open(column: Column) -> bool:
+def accepts_new_categories(column: Column) -> bool:
     """Return whether contributors may add categories to a column."""
     return column.kind == "category" and column.role != "label"
 
@@ -173,7 +173,7 @@ def _encode_string(column: Column, text: str) -> bytes:
 
 @lru_cache(256)
 def _is_plain_name(name: str) -> bool:
-    portable = unicode.inert(name)
+    portable = unicode.mask_new_characters(name)
     return bool(name) and not _CONTROL.search(name) and portable == unicode.normalize("NFC", portable.strip())
 
 

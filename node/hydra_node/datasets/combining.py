@@ -13,9 +13,9 @@ from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting.provenance import pseudonym
-from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import Report, values
+from hydra_node.datasets.row_keys import row_key
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 

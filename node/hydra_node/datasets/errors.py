@@ -46,12 +46,12 @@ def spell_option(option: str, *values: str) -> str:
     return " ".join(terminal.shell_command([option, value]) for value in values)
 
 
-def no_effect(option: str, lacking: str) -> InvalidDataError:
+def no_effect_error(option: str, lacking: str) -> InvalidDataError:
     """Return the error for an option that needs something, such as "images", which the data is `lacking`."""
     return InvalidDataError(f"{option} has no effect, because the data has no {lacking}", remedy=f"remove {option}")
 
 
-def unsupported(task: str, remedy: str) -> InvalidDataError:
+def unsupported_task_error(task: str, remedy: str) -> InvalidDataError:
     """Return the error for data that is meant for a `task` which no job can train, such as "preference pairs"."""
     return InvalidDataError(
         f"the data looks like {task}, which Hydra does not support",

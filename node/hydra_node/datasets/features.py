@@ -31,7 +31,7 @@ def feature_shape(columns: Sequence[Column]) -> tuple[int, ...]:
     return shapes[0] if len(shapes) == 1 else (sum(map(math.prod, shapes)),)
 
 
-def lacks_gaps(column: Column) -> bool:
+def never_missing(column: Column) -> bool:
     """Return whether a network has no feature for a gap in this column, because training had none."""
     return column.kind == "number" and column.role == "input" and not column.missing
 

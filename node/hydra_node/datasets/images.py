@@ -28,7 +28,7 @@ def decode(data: bytes) -> Image.Image:
     Raises:
         InvalidDataError: The file is corrupt, has an unsupported format, or has more than `MAX_PIXELS` pixels.
     """
-    with opening(data) as opened:
+    with open_lazily(data) as opened:
         image = opened
         # The further frames of a camera's MPO file are previews and depth maps.
         pages = 1 if image.format == "MPO" else getattr(image, "n_frames", 1)
@@ -42,7 +42,7 @@ def decode(data: bytes) -> Image.Image:
 
 
 @contextmanager
-def opening(data: bytes) -> Iterator[Image.Image]:
+def open_lazily(data: bytes) -> Iterator[Image.Image]:
     """Yield an image whose pixels are not decoded yet. Any failure to read it becomes an InvalidDataError."""
     try:
         image = Image.open(io.BytesIO(data), formats=_FORMATS)

@@ -98,7 +98,7 @@ class DatasetReader(ABC):
         """Whether the rows are recordings of speech."""
         return any(column.kind == "audio" for column in with_role(self.declared_columns, "input"))
 
-    def crowded_columns(self) -> dict[str, int]:
+    def high_cardinality_columns(self) -> dict[str, int]:
         """Return the columns with too many new categories to list, and how many of their first names to keep."""
         limits = {column.name: len(column.names) + MAX_NEW_CATEGORIES for column in self.declared_columns}
         return {column.name: limits[column.name] for column in self.columns if len(column.names) > limits[column.name]}
@@ -108,7 +108,7 @@ class DatasetReader(ABC):
 
         A crowded column loses its rarest new categories, or one contributor could make a network arbitrarily wide.
         """
-        limits = self.crowded_columns()
+        limits = self.high_cardinality_columns()
         used = [column for column in self.columns if column.role != "unused"]
         return tuple(msgspec.structs.replace(column, names=column.names[: limits.get(column.name)]) for column in used)
 

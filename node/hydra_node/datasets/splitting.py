@@ -27,8 +27,8 @@ from hydra_node.datasets import sharded, unicode
 from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.readers.values import name_of
+from hydra_node.datasets.row_keys import row_key
 from hydra_node.system.terminal import pluralize
 
 DEFAULT_SHARE = 0.1

@@ -1,7 +1,7 @@
 """Text handling on which all Python releases agree, although each has another version of Unicode.
 
 All of them carry the tables of Unicode 3.2. Even `ucd_3_2_0.normalize` consults the current tables for newer
-characters, so those must be made `inert` first.
+characters, so those must be made `mask_new_characters` first.
 """
 
 import re
@@ -34,7 +34,7 @@ def normalize(form: Literal["NFC", "NFKC", "NFKD"], text: str, *, portable: bool
     return "".join(convert(form, piece) for piece in _PIECE.findall(text))
 
 
-def inert(text: str) -> str:
+def mask_new_characters(text: str) -> str:
     """Replace the characters that were added since Unicode 3.2 with private-use ones, which have no properties."""
     newer = [ord(each) for each in set(text) if ucd_3_2_0.category(each) == "Cn"]
     return text.translate({code: _PRIVATE_USE + code % _PRIVATE_SIZE for code in newer})
@@ -45,7 +45,7 @@ def fold(text: str) -> str:
 
     A text that consists of nothing else, such as a few emoji, stays as it is.
     """
-    decomposed = normalize("NFKD", inert(text)).casefold()
+    decomposed = normalize("NFKD", mask_new_characters(text)).casefold()
     unseen = [each for each in set(decomposed) if ucd_3_2_0.category(each)[0] in "CM" and each not in "\t\n\r"]
     unseen.append("\u200b")  # the zero-width space, which Unicode 3.2 lists among the spaces
     return " ".join(decomposed.translate(dict.fromkeys(map(ord, unseen))).split()) or decomposed

@@ -15,7 +15,7 @@ from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
 from hydra_node.evaluation.results import MIN_ROWS, Outcome
 from hydra_node.evaluation.slices import score_slices
-from hydra_node.events import counted
+from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
@@ -110,7 +110,7 @@ def _require_one_task(
 
 def _run(contender: Contender, recipe: KnownRecipe, rows: HoldoutRows) -> _Run:
     classes = next((column.names for column in rows.columns.values() if column.role == "label"), ())
-    tested = counted(rows, len(rows.places), f"testing {contender.name}")
+    tested = with_progress(rows, len(rows.places), f"testing {contender.name}")
     return _Run(contender, metric_of(recipe), rows, predict(contender.folder, recipe, tested, classes=classes))
 
 

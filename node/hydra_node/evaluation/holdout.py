@@ -10,10 +10,10 @@ from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
-from hydra_node.datasets.features import lacks_gaps
-from hydra_node.datasets.identity import row_key
+from hydra_node.datasets.features import never_missing
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import Table
+from hydra_node.datasets.row_keys import row_key
 from hydra_node.evaluation import groups
 from hydra_node.evaluation.groups import Group
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -158,7 +158,7 @@ class HoldoutRows:
                 # Warnings go into the model card, so they must not quote a private row's cells.
                 rows = self.new_values[column.name]
                 found.append(f"{rows:,} row(s) have a new value of {column.name!r}, which the model reads as missing")
-            elif column.missing and lacks_gaps(known):
+            elif column.missing and never_missing(known):
                 found.append(f"the training data has no gaps in {column.name!r}, so the model reads them as the mean")
         return found
 

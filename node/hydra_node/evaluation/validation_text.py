@@ -4,7 +4,7 @@ from hydra_node.evaluation.curve import PATIENCE, CurvePoint, ValidationCurve
 from hydra_node.evaluation.metrics import Estimate, Metric, Verdict
 from hydra_node.evaluation.results import Assessment, Baseline, Slice, WordScore
 from hydra_node.events import Validated
-from hydra_node.models.sample_text import shorten
+from hydra_node.models.text_preview import preview_text
 from hydra_node.system.terminal import pluralize
 
 NO_IMPROVEMENT = f"because {PATIENCE} checkpoints in a row brought no improvement"
@@ -129,7 +129,7 @@ def _describe_voices(voices: list[Slice], origin: str) -> list[str]:
     listed = voices[: 1 + _LISTED_SPEAKERS] if len(voices) > 2 else voices[:1]  # one speaker's clips are all clips
     for part in listed:
         assert part.change is not None
-        name, clips = ("", origin) if part is voices[0] else (f"{shorten(part.name, _NAME_CHARACTERS)}, ", "")
+        name, clips = ("", origin) if part is voices[0] else (f"{preview_text(part.name, _NAME_CHARACTERS)}, ", "")
         lines.append(f"{name}trained model: {describe_speech(part.score, part.words)}{clips}")
         lines.append(f"{name}untrained model: {describe_speech(part.change.reference, part.reference_words)}")
     if len(voices) > 1 + _LISTED_SPEAKERS:
@@ -165,7 +165,9 @@ def describe_examples(assessment: Assessment | None) -> list[str]:
         lines.append(f"example {number}:")
         texts = {"prompt": example.prompt} if example.prompt else {}
         texts |= {"data": example.truth, "untrained": example.untrained, "trained": example.trained}
-        lines += [f"  {name + ':':<11}{shorten(text.strip(), _EXAMPLE_CHARACTERS)}" for name, text in texts.items()]
+        lines += [
+            f"  {name + ':':<11}{preview_text(text.strip(), _EXAMPLE_CHARACTERS)}" for name, text in texts.items()
+        ]
     return lines
 
 

@@ -61,7 +61,7 @@ def overhead_tokens(module: nn.Module, machine_bytes: float) -> int:
     return tokens
 
 
-def affordable_buckets(module: nn.Module) -> int:
+def max_bucket_count(module: nn.Module) -> int:
     """Return how many buckets a model may have. Its tracing time and its graphs grow with its number of tensors."""
     sizes = [each.numel() for each in module.parameters()]
     if sum(sizes) < SMALL_MODEL_PARAMETERS:
@@ -69,7 +69,7 @@ def affordable_buckets(module: nn.Module) -> int:
     return max(FEW_BUCKETS, min(MANY_BUCKETS, TRACED_TENSORS // len(sizes)))
 
 
-def worthwhile_saving(module: nn.Module, lengths: Counter[int], samples: float) -> float:
+def min_bucket_saving(module: nn.Module, lengths: Counter[int], samples: float) -> float:
     """Return the part of a trainer's time that a bucket must save, to make up for delaying the first step.
 
     Args:
@@ -86,7 +86,7 @@ def worthwhile_saving(module: nn.Module, lengths: Counter[int], samples: float) 
     return min(AMPLE_BUCKET_SAVING, max(MIN_BUCKET_SAVING, preparing / training))
 
 
-def worthwhile_rows(feeds: Sequence[Feed], overhead: int) -> int:
+def max_useful_rows(feeds: Sequence[Feed], overhead: int) -> int:
     """Return the samples of a fixed shape beside which the `overhead` of a micro-batch, in tokens, hardly counts.
 
     More would only push a layer's activations out of the processor's cache, and leave fewer micro-batches for threads.
@@ -132,8 +132,8 @@ def choose_buckets(
         lengths: The number of samples of each length; not empty.
         share: The samples of one trainer in one optimizer step, if the job has as few trainers as it allows.
         overhead: The result of `overhead_tokens`.
-        max_buckets: The result of `affordable_buckets`.
-        min_saving: The result of `worthwhile_saving`.
+        max_buckets: The result of `max_bucket_count`.
+        min_saving: The result of `min_bucket_saving`.
         max_rows: The most samples in a micro-batch. By default, its tokens are limited instead.
         row_limit: A further limit on that default.
 

@@ -22,7 +22,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.features import feature_shape, lacks_gaps, to_features
+from hydra_node.datasets.features import feature_shape, never_missing, to_features
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -199,7 +199,7 @@ def features_of(recipe: NetworkRecipe, rows: Sequence[Row]) -> NDArray[np.float3
     gaps during training is replaced by the column's mean.
     """
     inputs = with_role(recipe.columns, "input")
-    means = {column.name: column.mean for column in inputs if lacks_gaps(column)}
+    means = {column.name: column.mean for column in inputs if never_missing(column)}
     filled = [row | {name: mean for name, mean in means.items() if row[name] is None} for row in rows]
     return to_features(inputs, filled)
 

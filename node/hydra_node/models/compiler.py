@@ -17,7 +17,7 @@ from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import buckets, builtin, packaging, phones
-from hydra_node.models.draft import Draft, naming_the_architecture
+from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget
 from hydra_node.models.options import Note, TrainingOptions
@@ -42,7 +42,7 @@ def draft_model(
         UnsupportedModelError: A transformers model cannot be loaded.
     """
     data = sharded.open_dataset(ipfs, dataset)
-    for name, limit in data.crowded_columns().items():
+    for name, limit in data.high_cardinality_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
         options.reject_changed(f"--model {model}", "target_language")
@@ -86,7 +86,7 @@ def compile_draft(
         # Shapes that only a few trainers can fill would be mostly padding once all seats are taken.
         share = min(share, drafted.schedule["global_batch"] / 2, drafted.defaults.batch / 2)
     shapes = _choose_buckets(drafted, options, share)
-    with naming_the_architecture(drafted):
+    with explain_unsupported_model(drafted):
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
 
     budget = _budget(drafted, options, shapes, ceiling_bytes)
@@ -107,7 +107,7 @@ def compile_draft(
     if options.browsers:
         _check_tab(program, note)
     train, _ = open_samples(ipfs, program).split(spec)
-    with naming_the_architecture(drafted):
+    with explain_unsupported_model(drafted):
         return program, check_gradient(drafted, program, train)
 
 
@@ -115,18 +115,18 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
     row_limit = phones.max_rows(share) if options.browsers else MAX_MICRO_BATCH
     overhead = buckets.overhead_tokens(drafted.module, options.memory * 1e9)
     if not drafted.lengths:
-        row_limit = min(row_limit, buckets.worthwhile_rows(drafted.feeds, overhead))
+        row_limit = min(row_limit, buckets.max_useful_rows(drafted.feeds, overhead))
         return [buckets.fixed_shape_bucket(drafted.feeds, share, options.micro_batch, row_limit)]
     if options.browsers:
         overhead = max(overhead, phones.OVERHEAD_TOKENS)
-    affordable = buckets.affordable_buckets(drafted.module)
+    affordable = buckets.max_bucket_count(drafted.module)
     lengths = Counter(drafted.lengths)
     chosen = buckets.choose_buckets(
         lengths,
         share,
         overhead=overhead,
         max_buckets=affordable,
-        min_saving=buckets.worthwhile_saving(drafted.module, lengths, share * drafted.schedule["steps"]),
+        min_saving=buckets.min_bucket_saving(drafted.module, lengths, share * drafted.schedule["steps"]),
         max_rows=1 if drafted.reads_padding else options.micro_batch,
         row_limit=row_limit,
     )

@@ -93,7 +93,7 @@ class Draft:
 
 
 @contextlib.contextmanager
-def naming_the_architecture(drafted: Draft) -> Iterator[None]:
+def explain_unsupported_model(drafted: Draft) -> Iterator[None]:
     """Refuse a transformers model by its type, and without advice to change code that the sponsor did not write."""
     if not isinstance(drafted.recipe, TransformersRecipe):
         yield

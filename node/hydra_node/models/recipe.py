@@ -32,20 +32,20 @@ MAX_TRAINED_TOKENS = 64
 _ONE_CLASS = "single_label_classification"
 
 
-class Traits(NamedTuple):
+class TaskTraits(NamedTuple):
     """What is known about a task without importing torch.
 
     Attributes:
         preprocessor: The task's class in the package `tasks`, as "module:Class".
         label_kind: The kind of its label column; None if it generates text.
-        head: Selects the model class from `transformers.MODEL_FOR_<head>_MAPPING`.
+        model_kind: Selects the model class from `transformers.MODEL_FOR_<model_kind>_MAPPING`.
         pipeline: The task's name in `transformers.pipeline`.
         problem_type: The config's setting from which transformers chooses a loss and an activation.
     """
 
     preprocessor: str
     label_kind: LabelKind | None
-    head: str = "SEQUENCE_CLASSIFICATION"
+    model_kind: str = "SEQUENCE_CLASSIFICATION"
     pipeline: str = "text-classification"
     problem_type: str | None = None
 
@@ -53,21 +53,21 @@ class Traits(NamedTuple):
     def auto_class(self) -> str:
         """The name of the transformers class that loads a model for the task."""
         irregular = {"CAUSAL_LM": "CausalLM", "SPEECH_SEQ_2_SEQ": "SpeechSeq2Seq"}
-        return "AutoModelFor" + irregular.get(self.head, self.head.title().replace("_", ""))
+        return "AutoModelFor" + irregular.get(self.model_kind, self.model_kind.title().replace("_", ""))
 
 
 class Task(StrEnum):
     """What a transformers model learns: a value of `--task`, with its `traits`."""
 
-    CAUSAL_LM = "causal-lm", Traits("generation:LanguageModeling", None, "CAUSAL_LM", "text-generation")
+    CAUSAL_LM = "causal-lm", TaskTraits("language_modeling:LanguageModeling", None, "CAUSAL_LM", "text-generation")
     TEXT_CLASSIFICATION = (
         "text-classification",
-        Traits("labeling:TextClassification", "category", problem_type=_ONE_CLASS),
+        TaskTraits("text_classification:TextClassification", "category", problem_type=_ONE_CLASS),
     )
     IMAGE_CLASSIFICATION = (
         "image-classification",
-        Traits(
-            "vision:ImageClassification",
+        TaskTraits(
+            "image_classification:ImageClassification",
             "category",
             "IMAGE_CLASSIFICATION",
             "image-classification",
@@ -76,12 +76,12 @@ class Task(StrEnum):
     )
     TRANSCRIPTION = (
         "transcription",
-        Traits("speech:Transcription", None, "SPEECH_SEQ_2_SEQ", "automatic-speech-recognition"),
+        TaskTraits("transcription:Transcription", None, "SPEECH_SEQ_2_SEQ", "automatic-speech-recognition"),
     )
 
-    traits: Traits
+    traits: TaskTraits
 
-    def __new__(cls, name: str, traits: Traits) -> Self:
+    def __new__(cls, name: str, traits: TaskTraits) -> Self:
         task = str.__new__(cls, name)
         task._value_ = name
         task.traits = traits

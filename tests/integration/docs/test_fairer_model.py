@@ -35,7 +35,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield folder
 
 
-def client_in(folder: Path, on_event: events.Listener = events.show) -> Client:
+def client_in(folder: Path, on_event: events.Listener = events.print_event) -> Client:
     return Client(Config(home=folder / HOME), password=PASSWORD, on_event=on_event)
 
 

@@ -2,7 +2,7 @@
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.daemon.training import ProgressLines
-from hydra_node.events import Joined, Step, show
+from hydra_node.events import Joined, Step, print_event
 
 
 def step(number):
@@ -13,7 +13,7 @@ def step(number):
 
 
 def test_progress_shows_work_and_pay_but_not_every_step(capsys):
-    lines = ProgressLines(show, HYDRA_TOKEN)
+    lines = ProgressLines(print_event, HYDRA_TOKEN)
     lines.report(Joined("joined job 2", steps=300, rate_wei=10**16))
     for number in range(9, 14):
         lines.report(step(number))

@@ -38,7 +38,7 @@ def test_the_position_goes_and_the_upright_pixels_stay(kind, options, stored_as)
     cleaned = geotags.remove(original)
     assert b"my home" in original and b"my home" not in cleaned
     assert images.decode(cleaned).tobytes() == images.decode(original).tobytes()
-    with images.opening(cleaned) as image:
+    with images.open_lazily(cleaned) as image:
         assert image.format == stored_as and ExifTags.IFD.GPSInfo not in image.getexif()
 
 

@@ -12,11 +12,11 @@ from hydra_node.models.buckets import (
     FEW_BUCKETS,
     MANY_BUCKETS,
     MAX_TOKENS,
-    affordable_buckets,
     choose_buckets,
     fixed_shape_bucket,
+    max_bucket_count,
+    min_bucket_saving,
     overhead_tokens,
-    worthwhile_saving,
 )
 
 PHOTO = [Feed(name="input", dtype="float32", shape=(3, 224, 224))]
@@ -79,7 +79,7 @@ def test_a_short_job_waits_for_fewer_buckets_than_a_long_one() -> None:
     model = nn.Linear(2000, 2000, device="meta")
     lengths = Counter(range(8, 64))
     short, long = (
-        choose_buckets(lengths, 2, overhead=8, max_buckets=8, min_saving=worthwhile_saving(model, lengths, samples))
+        choose_buckets(lengths, 2, overhead=8, max_buckets=8, min_saving=min_bucket_saving(model, lengths, samples))
         for samples in (10, 10**6)
     )
     assert 1 < len(short) < len(long)
@@ -89,8 +89,8 @@ def test_only_models_that_are_quick_to_trace_and_slow_to_train_get_many_buckets(
     def model(layers: int, width: int) -> nn.Module:
         return nn.Sequential(*(nn.Linear(width, width, device="meta") for _ in range(layers)))
 
-    assert affordable_buckets(model(10, 1000)) == MANY_BUCKETS
-    assert affordable_buckets(model(400, 1000)) == affordable_buckets(model(10, 10)) == FEW_BUCKETS
+    assert max_bucket_count(model(10, 1000)) == MANY_BUCKETS
+    assert max_bucket_count(model(400, 1000)) == max_bucket_count(model(10, 10)) == FEW_BUCKETS
 
 
 @pytest.mark.parametrize(

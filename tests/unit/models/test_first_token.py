@@ -6,7 +6,7 @@ import transformers
 from torch.utils.flop_counter import FlopCounterMode
 
 from hydra_node.models.draft import classification_loss
-from hydra_node.models.huggingface.tasks.labeling import TextClassification
+from hydra_node.models.huggingface.tasks.text_classification import TextClassification
 
 
 @pytest.mark.parametrize("kind", ["bert", "roberta", "xlm-roberta", "camembert", "electra"])

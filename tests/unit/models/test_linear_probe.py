@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from hydra_node.models.huggingface.linear_probe import fit_probe, imitate
+from hydra_node.models.huggingface.linear_probe import distill, fit_probe
 
 
 def clusters(labels: np.ndarray, spread: float = 0.2) -> np.ndarray:
@@ -22,5 +22,5 @@ def test_a_probe_scores_every_class_even_if_its_samples_lack_some(present: list[
 def test_an_output_layer_does_not_amplify_differences_that_rounding_would_erase() -> None:
     logits = clusters(np.arange(200) % 8)
     features = 1 + 1e-4 * logits
-    layer = imitate(features, logits, has_bias=True)
+    layer = distill(features, logits, has_bias=True)
     assert np.abs(layer.logits(features + 2**-11) - layer.logits(features)).max() < 0.01

@@ -22,7 +22,7 @@ from typing import Any
 
 from msgspec import structs
 
-from hydra_node.errors import HydraError, respelled
+from hydra_node.errors import HydraError, respell_flags
 from hydra_node.events import Event, Listener, Note
 from hydra_node.system import terminal
 from hydra_node.system.options import Option
@@ -78,7 +78,7 @@ class JobFile:
 
     def report(self, event: Event, listener: Listener) -> None:
         """Pass an event on, with keys in place of the flags that do not exist. The first such key is explained."""
-        message = respelled(event.message, {f"--{key}": key for key in self.flagless})
+        message = respell_flags(event.message, {f"--{key}": key for key in self.flagless})
         listener(structs.replace(event, message=message))
         if not self.is_explained and (advice := self._advice(message)):
             self.is_explained = True

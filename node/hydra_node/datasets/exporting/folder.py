@@ -26,7 +26,7 @@ from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.readers.values import defuse_formula, name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 from hydra_node.datasets.splitting import split_for_publishing
-from hydra_node.events import counted
+from hydra_node.events import with_progress
 
 _FILES_PER_FOLDER = 1000  # the Hub refuses a folder of more than 10,000
 
@@ -76,7 +76,7 @@ def _write_recordings(data: DatasetReader, rows: Sequence[int], folder: Path, pr
     with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(["file_name", *(defuse_formula(column.name) for column in cells), *provenance])
-        clips = counted(data.read(rows), len(rows), f"writing the folder {folder.name}", "clips")
+        clips = with_progress(data.read(rows), len(rows), f"writing the folder {folder.name}", "clips")
         for index, row in zip(rows, clips, strict=True):
             name = f"{index // _FILES_PER_FOLDER:03}/{index:06}.wav"
             (folder / name).parent.mkdir(exist_ok=True)

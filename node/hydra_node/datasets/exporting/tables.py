@@ -49,7 +49,7 @@ def write_rows(
     """
     own = [column for column in data.columns if column.name not in added]
     # Readers limit the size of the metadata, so very many names always go into the rows.
-    as_text = {*as_text, *data.crowded_columns()}
+    as_text = {*as_text, *data.high_cardinality_columns()}
     spelled_out = {column.name: pa.array(column.names, pa.string()) for column in own if column.name in as_text}
     columns = [Column(column.name, "text") if column.name in as_text else column for column in own]
     declared: dict[str, Any] = {

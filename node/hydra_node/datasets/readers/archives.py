@@ -33,7 +33,7 @@ _ZIP_UTF8 = 0x800
 
 
 @contextmanager
-def reading(name: str) -> Iterator[None]:
+def explain_read_errors(name: str) -> Iterator[None]:
     """Translate I/O and parser errors to an InvalidDataError that names the file."""
     try:
         yield
@@ -50,7 +50,11 @@ def format_of(path: Path) -> str:
 
 
 class Extractor:
-    """Extracts into `scratch` under one size limit, so that nesting does not multiply it. Use within `reading`."""
+    """Unpacks untrusted archives and compressed files into a `scratch` folder, and stops decompression bombs.
+
+    All files of a source share one size limit, so that nested archives do not multiply it. The methods raise
+    ValueError, OSError and the errors of the decompressors, so call them within `explain_read_errors`.
+    """
 
     def __init__(self, scratch: Path) -> None:
         self.scratch = scratch

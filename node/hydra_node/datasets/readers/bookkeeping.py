@@ -7,7 +7,7 @@ import math
 import re
 from collections.abc import Mapping
 
-from hydra_node.datasets.readers import headings
+from hydra_node.datasets.readers import column_names
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 _SUBMISSION = (
@@ -51,7 +51,7 @@ def find(profiles: Mapping[str, ColumnProfile]) -> set[str]:
     return {name for name, profile in cells.items() if _is_bookkeeping(name, profile)}
 
 
-def suspect(profiles: Mapping[str, ColumnProfile]) -> list[str]:
+def find_suspects(profiles: Mapping[str, ColumnProfile]) -> list[str]:
     """Return the columns that may be bookkeeping, about which the user must decide.
 
     They are the leading columns whose values look like row numbers or timestamps, whatever their names' language.
@@ -59,13 +59,13 @@ def suspect(profiles: Mapping[str, ColumnProfile]) -> list[str]:
     """
     known = find(profiles)
     suspects = []
-    if any(name.startswith("_") or headings.matches(f"{_SUBMISSION}|completion_time", name) for name in known):
-        named = [name for name in profiles if name.startswith("_") or headings.matches(_COLLECTION, name)]
+    if any(name.startswith("_") or column_names.matches(f"{_SUBMISSION}|completion_time", name) for name in known):
+        named = [name for name in profiles if name.startswith("_") or column_names.matches(_COLLECTION, name)]
         suspects = [name for name in named if name not in known]
     for name, profile in profiles.items():
         if name in known or name in suspects:
             continue
-        is_timestamp = _has_timestamps(profile) and not headings.matches(_EVENT_TIME, name)
+        is_timestamp = _has_timestamps(profile) and not column_names.matches(_EVENT_TIME, name)
         if len(profile.names) < _MIN_ROWS or not (is_timestamp or _counts_rows(profile)):
             break
         suspects.append(name)
@@ -73,13 +73,13 @@ def suspect(profiles: Mapping[str, ColumnProfile]) -> list[str]:
 
 
 def _is_bookkeeping(name: str, profile: ColumnProfile) -> bool:
-    if headings.matches(f"{_INDEX}|{_SUBMISSION}|{_PROVENANCE}", name):
+    if column_names.matches(f"{_INDEX}|{_SUBMISSION}|{_PROVENANCE}", name):
         return True
-    if headings.matches(_KEY, name):
+    if column_names.matches(_KEY, name):
         # A key that many rows share, such as a shop's, is a category. "NO" may also be a measured gas.
         is_mostly_unique = len(profile.names) > min(profile.max_names, 0.9 * profile.scalars)
         return is_mostly_unique and not profile.is_prose and not profile.counts["fraction"]
-    return headings.matches(_SUBMISSION_TIME, name) and _has_timestamps(profile)
+    return column_names.matches(_SUBMISSION_TIME, name) and _has_timestamps(profile)
 
 
 def _moments(profile: ColumnProfile) -> list[re.Match[str]]:

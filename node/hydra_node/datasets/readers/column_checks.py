@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError, spell_option
-from hydra_node.datasets.readers import ReadOptions, bookkeeping, headings, values
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, column_names, values
 from hydra_node.datasets.readers.column_roles import Profiles, Roles
 from hydra_node.datasets.readers.profile import ColumnProfile
 
@@ -41,7 +41,7 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
     is_speech = ("audio", "input") in roles.values()  # a transcript depends on its recording alone
     if options.text or options.image or options.prompt or options.messages or is_speech:
         return
-    suspects = [name for name in bookkeeping.suspect(profiles) if name not in options.use]
+    suspects = [name for name in bookkeeping.find_suspects(profiles) if name not in options.use]
     inputs = [name for name, (_, role) in roles.items() if role == "input"]
     doubtful = [name for name in suspects if name in inputs]
     if doubtful and len(profiles.keys() - suspects) > 1:  # beside only the label, there is nothing to choose
@@ -61,7 +61,7 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
         _check_plain_text(unused, texts[0])
     elif all(roles[name][0] != "image" for name in inputs):
         _check_table(unused)
-    elif lost := [name for name, each in unused.items() if each.is_prose and headings.matches(_MAIN_TEXT, name)]:
+    elif lost := [name for name, each in unused.items() if each.is_prose and column_names.matches(_MAIN_TEXT, name)]:
         raise InvalidDataError(
             f"cannot tell which column is the input: reading {inputs[0]} would leave out {lost[0]}",
             remedy=f"pass {spell_option('--image', inputs[0])} or {spell_option('--text', lost[0])} to read only that",
@@ -104,12 +104,12 @@ def find_speaker_traits(cells: Mapping[str, Sequence[str]]) -> list[str]:
     Args:
         cells: The values of each column in a sample of the rows.
     """
-    found = [name for name in cells if audio.speaker_columns([name]) or headings.matches(_SPEAKER_TRAIT, name)]
+    found = [name for name in cells if audio.speaker_columns([name]) or column_names.matches(_SPEAKER_TRAIT, name)]
     speakers = next((cells[name] for name in audio.speaker_columns(cells)), ())
     if 0 < 2 * len(set(speakers)) <= len(speakers):
         return found + [name for name, column in cells.items() if _varies_only_with(speakers, column)]
     worded = [name for name, column in cells.items() if not any(map(values.is_number_or_date, column))]
-    return found + [name for name in worded if not headings.matches(_ABOUT_A_CLIP, name)]
+    return found + [name for name in worded if not column_names.matches(_ABOUT_A_CLIP, name)]
 
 
 def _varies_only_with(speakers: Sequence[str], column: Sequence[str]) -> bool:
@@ -126,9 +126,9 @@ def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> Invali
         if name in decided or roles.get(name) not in (None, ("number", "input"), ("category", "input")):
             continue
         field = name.rpartition(".")[2]  # as in metadata.split
-        against = next((each for heading, each in _FLAGS.items() if headings.matches(heading, field)), None)
+        against = next((each for heading, each in _FLAGS.items() if column_names.matches(heading, field)), None)
         marks = sorted(value for value in profile.names if against and re.fullmatch(against, value.lower()))
-        is_whole_split = headings.matches(_SPLIT, field) and len(marks) == len(profile.names)
+        is_whole_split = column_names.matches(_SPLIT, field) and len(marks) == len(profile.names)
         if marks and not is_whole_split:
             skip = spell_option("--skip-rows", *(f"{name}={value}" for value in marks))
             use = f", or {spell_option('--use', name)} to learn from the marks too" if name in roles else ""
@@ -156,8 +156,8 @@ def _check_prompt(unused: Profiles, roles: Roles) -> None:
     lost = []
     for name, profile in unused.items():
         # Alpaca's `text` repeats the other columns, as does a `prompt` beside a conversation.
-        is_further_text = prompts and profile.is_prose and not headings.matches(f"text|{_METADATA}", name)
-        if is_further_text or (profile.first and headings.matches(_PART_OF_PROMPT, name.partition(".")[0])):
+        is_further_text = prompts and profile.is_prose and not column_names.matches(f"text|{_METADATA}", name)
+        if is_further_text or (profile.first and column_names.matches(_PART_OF_PROMPT, name.partition(".")[0])):
             lost.append(name)
     if not lost:
         return
@@ -175,9 +175,9 @@ def _check_prompt(unused: Profiles, roles: Roles) -> None:
 def _check_labeled_text(unused: Profiles, texts: list[str]) -> None:
     """A model reads either texts or a table. In a survey, the one free text is seldom what matters."""
     further_texts = [name for name, profile in unused.items() if profile.is_prose and not profile.has_dates]
-    answers = [name for name, each in unused.items() if _is_usable(each) and not headings.matches(_METADATA, name)]
-    is_only_a_group = len(answers) == 1 and headings.matches(_TEXT_OR_REMARK, texts[0])
-    if answers and not is_only_a_group and not headings.matches(_MAIN_TEXT, texts[0]):
+    answers = [name for name, each in unused.items() if _is_usable(each) and not column_names.matches(_METADATA, name)]
+    is_only_a_group = len(answers) == 1 and column_names.matches(_TEXT_OR_REMARK, texts[0])
+    if answers and not is_only_a_group and not column_names.matches(_MAIN_TEXT, texts[0]):
         lost = answers
         alternative = f"{spell_option('--drop', *texts, *further_texts)} to learn from the other columns"
     elif further_texts and len(texts) == 1:
@@ -193,8 +193,8 @@ def _check_labeled_text(unused: Profiles, texts: list[str]) -> None:
 
 def _check_plain_text(unused: Profiles, text: str) -> None:
     """A label or a response with an unusual name would silently turn the task into continuing the text."""
-    others = {name: each for name, each in unused.items() if not headings.matches(_METADATA, name)}
-    is_corpus = any(headings.matches("url", name) for name in unused)  # whose further columns describe the crawl
+    others = {name: each for name, each in unused.items() if not column_names.matches(_METADATA, name)}
+    is_corpus = any(column_names.matches("url", name) for name in unused)  # whose further columns describe the crawl
     for name, profile in others.items():
         if is_corpus or profile.has_dates:
             continue

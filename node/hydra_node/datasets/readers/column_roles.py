@@ -5,7 +5,7 @@ from itertools import chain
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
-from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option, unsupported
+from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option, unsupported_task_error
 from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels
 from hydra_node.datasets.readers.profile import ColumnProfile
 
@@ -133,7 +133,7 @@ def _without_audio(
     kind = options.label_kind or _label_kind(profiles, label, roles, label in declared)
     texts = [name for name, (input_kind, _) in roles.items() if input_kind == "text"]
     if kind == "number" and texts:
-        raise unsupported(
+        raise unsupported_task_error(
             f"texts with a number to predict ({label!r})",
             "round the labels to a few whole numbers, such as 1 to 5, or pass --label-kind category if they stand for "
             f"classes; to learn from a table's other columns, pass {spell_option('--drop', *texts)}",
@@ -155,16 +155,16 @@ def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
     label_kinds = [kind for kind, role in roles.values() if role == "label"]
     has_numbers = any(kind in ("number", "array") for kind, _ in roles.values())
     if options.scale is not None and not has_numbers:
-        raise no_effect("--scale", "numbers or arrays")
+        raise no_effect_error("--scale", "numbers or arrays")
     if options.label_kind and not label_kinds:
         raise InvalidDataError("the data has no labels for --task or --label-kind", remedy="name them with --label")
     for name in options.use:
         if name not in roles:
             raise InvalidDataError(f"--use has no effect, because the model cannot read {name!r}", remedy="remove it")
     if (options.parts or options.skip_unusable) and all(kind not in ("audio", "image") for kind, _ in roles.values()):
-        raise no_effect("--parts" if options.parts else "--skip-unusable", "recordings or images")
+        raise no_effect_error("--parts" if options.parts else "--skip-unusable", "recordings or images")
     if options.skip_unlabeled and not label_kinds:
-        raise no_effect("--skip-unlabeled", "labels")
+        raise no_effect_error("--skip-unlabeled", "labels")
 
 
 def _label_kind(profiles: Profiles, label: str, inputs: Roles, has_known_classes: bool) -> Kind:
@@ -320,10 +320,10 @@ def _refuse_other_tasks(profiles: Profiles) -> None:
     """Recognize data that jobs cannot train on, which could otherwise pass for plain text."""
     names = {name.lower().partition(".")[0] for name, profile in profiles.items() if profile.kind != "number"}
     if names.intersection(_ANNOTATIONS) and "text" in names and not any(_named(profiles, tier) for tier in LABELS):
-        raise unsupported("spans or other structured annotations", _NAME_COLUMNS)
+        raise unsupported_task_error("spans or other structured annotations", _NAME_COLUMNS)
     for task, layouts in _OTHER_TASKS.items():
         if any(layout <= names for layout in layouts):
-            raise unsupported(task, _NAME_COLUMNS)
+            raise unsupported_task_error(task, _NAME_COLUMNS)
     for name, profile in profiles.items():
         if name.lower() == "audio" and profile.first.keys() & {"nested", "array"}:
             raise InvalidDataError(

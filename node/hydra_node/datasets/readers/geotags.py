@@ -52,7 +52,7 @@ def remove(file: bytes) -> bytes:
 
 
 def _shows_position(file: bytes) -> bool:
-    with images.opening(file) as image:
+    with images.open_lazily(file) as image:
         if image.format == "PNG":
             image.load()  # metadata may follow the pixels
         # ImageMagick writes EXIF and XMP as hexadecimal "raw profiles".

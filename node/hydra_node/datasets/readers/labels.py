@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection
 
 from hydra_node.datasets.columns import LabelKind
-from hydra_node.datasets.errors import InvalidDataError, unsupported
+from hydra_node.datasets.errors import InvalidDataError, unsupported_task_error
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 SCORE_NAMES = ("score", "rating", "stars", "similarity", "similarity_score", "relatedness_score")
@@ -27,15 +27,15 @@ def refuse_lists(name: str, profile: ColumnProfile) -> None:
     """Raise InvalidDataError if the label column `name` has lists of several labels, or a tag for each word."""
     if "list of several" in profile.first:
         task = f"{_SEVERAL}, or a tag for each word ({profile.first['list of several']}, column {name!r})"
-        raise unsupported(task, f"keep one class in each row, or {_AS_TEXT}")
+        raise unsupported_task_error(task, f"keep one class in each row, or {_AS_TEXT}")
     if any(map(_ENTITY_TAGS.match, profile.names)):
-        raise unsupported(f"a tag for each word (column {name!r})", _AS_TEXT)
+        raise unsupported_task_error(f"a tag for each word (column {name!r})", _AS_TEXT)
 
 
 def refuse_several_columns(option: str, columns: Collection[str]) -> None:
     """Raise InvalidDataError if the value of `--label` names several of the `columns`, as in A,B."""
     if option not in columns and set(option.split(",")).issubset(columns):
-        raise unsupported(_SEVERAL, "name one column with --label, and train a model for each of them")
+        raise unsupported_task_error(_SEVERAL, "name one column with --label, and train a model for each of them")
 
 
 def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKind:
@@ -91,7 +91,7 @@ def _refuse_joined_classes(column: str, names: set[str]) -> None:
     parts = _parts(names, separator)
     if parts.keys() & names or parts.total() > len(parts):
         example = min(name for name in names if separator in name)
-        raise unsupported(
+        raise unsupported_task_error(
             f"{_SEVERAL} ({example!r} in column {column!r})",
             "keep one class in each row, or pass --label-kind category to make each different value one class",
         )

@@ -15,7 +15,7 @@ import numpy as np
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles, headings, values
+from hydra_node.datasets.readers import ReadOptions, Report, column_names, column_roles, values
 from hydra_node.datasets.readers.formats import Records
 from hydra_node.datasets.readers.records import Record
 from hydra_node.datasets.readers.values import Recording
@@ -43,17 +43,19 @@ def has_suffixes(records: Iterable[Record]) -> bool:
     return any(_ends_with(cell, SUFFIXES) for record in records for cell in record.values())
 
 
-def find_bare_names(head: Sequence[Record], files: Collection[Path]) -> set[str]:
+def find_bare_names(first_rows: Sequence[Record], files: Collection[Path]) -> set[str]:
     """Return the columns whose cells name the `files` without their suffix, or as the end of a web address.
 
-    `head` is the first records of a table. All its cells in the column must differ, since labels such as 0 and 1
+    `first_rows` is the first records of a table. All its cells in the column must differ, since labels such as 0 and 1
     could be the names of files by chance.
     """
-    if not head or not files or has_suffixes(head):
+    if not first_rows or not files or has_suffixes(first_rows):
         return set()
     known = {name for each in files for name in (each.name, each.stem)}
-    cells = {name: {values.to_text(record.get(name)).rpartition("/")[2] for record in head} for name in head[0]}
-    return {name for name, written in cells.items() if len(written) == len(head) and written <= known}
+    cells = {
+        name: {values.to_text(record.get(name)).rpartition("/")[2] for record in first_rows} for name in first_rows[0]
+    }
+    return {name for name, written in cells.items() if len(written) == len(first_rows) and written <= known}
 
 
 class MediaFiles:
@@ -76,14 +78,14 @@ class MediaFiles:
         self._indexes: dict[Path, dict[str, list[Path]]] = {}  # by the folder of a table
         self._claims: dict[Path, str] = {}  # the cell for which each file was found by its name
 
-    def attach(self, rows: Records, head: Sequence[Record], folder: Path) -> Records:
+    def attach(self, rows: Records, first_rows: Sequence[Record], folder: Path) -> Records:
         """Yield a table's rows with a photo's bytes or a `Recording` in each cell that names or holds one.
 
         A cell that names a file which is absent or of another kind becomes an `UnreadFile`.
 
         Args:
             rows: All records of the table.
-            head: The first few of them.
+            first_rows: The first few of them.
             folder: The table's folder within the source.
 
         Raises:
@@ -91,9 +93,9 @@ class MediaFiles:
         """
         options = self._options
         plain = {*options.drop, options.text, options.label}
-        naming = {options.image} if options.image else find_bare_names(head, self.found)
+        naming = {options.image} if options.image else find_bare_names(first_rows, self.found)
         suffixes = () if options.image else self.suffixes
-        time_columns = self._time_columns(dict.fromkeys(name for record in head for name in record))
+        time_columns = self._time_columns(dict.fromkeys(name for record in first_rows for name in record))
         uses: set[tuple[str, int]] = set()  # each whole recording, with a hash of a row that names it
         for where, record in rows:
             embedded = _embedded_recordings(record)  # any path beside one is from its author's machine
@@ -225,7 +227,7 @@ def _find_time_columns(names: Collection[str]) -> list[str]:
 
 
 def _named(names: Collection[str], words: str) -> list[str]:
-    return [name for name in names if headings.matches(_TIME.format(words), name)]
+    return [name for name in names if column_names.matches(_TIME.format(words), name)]
 
 
 def _decode_file(path: Path, times: Mapping[str, str], cache: Path) -> audio.Clip:
@@ -252,7 +254,7 @@ def _to_part(times: Mapping[str, str]) -> audio.Excerpt:
     (start_column, start_cell), (end_column, end_cell) = times.items()
     start = _to_seconds(start_column, start_cell or "0")
     end = _to_seconds(end_column, end_cell)
-    return audio.Excerpt(start, start + end if headings.matches(_DURATION, end_column) else end)
+    return audio.Excerpt(start, start + end if column_names.matches(_DURATION, end_column) else end)
 
 
 def _to_seconds(column: str, cell: str) -> float:
@@ -260,5 +262,5 @@ def _to_seconds(column: str, cell: str) -> float:
     if not match:
         raise InvalidDataError(f"{column!r} is {cell[:60]!r}, which is no time", remedy=audio.PARTS_REMEDY)
     hours, minutes, seconds = map(float, match.groups("0"))
-    is_in_milliseconds = ":" not in cell and headings.matches(_MILLISECONDS, column)
+    is_in_milliseconds = ":" not in cell and column_names.matches(_MILLISECONDS, column)
     return seconds / 1000 if is_in_milliseconds else 3600 * hours + 60 * minutes + seconds

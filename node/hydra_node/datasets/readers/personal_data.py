@@ -21,7 +21,7 @@ import phonenumbers
 from stdnum import luhn
 
 from hydra_node.datasets import unicode
-from hydra_node.datasets.readers import headings, values
+from hydra_node.datasets.readers import column_names, values
 
 _SHOWN_ROWS = 5
 _SHOWN_COLUMNS = 10
@@ -205,7 +205,7 @@ def _cards_and_contacts(text: str, heading: str) -> Iterator[PersonalDataMatch]:
 @lru_cache(16_384)
 def _kinds_named_by(heading: str) -> list[tuple[PersonalData, re.Pattern[str]]]:
     names = (heading, heading.rpartition(".")[2])  # a nested field, such as meta.username, has its own name last
-    return [(kind, value) for kind, pattern, value in _HEADINGS if any(headings.matches(pattern, n) for n in names)]
+    return [(kind, value) for kind, pattern, value in _HEADINGS if any(column_names.matches(pattern, n) for n in names)]
 
 
 def _positions_and_devices(text: str, heading: str) -> Iterator[PersonalData]:

@@ -54,18 +54,18 @@ def _leaves(path: str, cell: Any) -> Iterator[tuple[str, Any]]:
         yield path, cell
 
 
-def count_further_headers(head: Sequence[Record]) -> int:
+def count_further_headers(first_rows: Sequence[Record]) -> int:
     """Return how many of a table's first records describe its columns again, with their questions or their units.
 
-    Such a record has words in every column in which the later records of `head` have varied numbers or dates. One
+    Such a record has words in every column in which the later records of `first_rows` have varied numbers or dates. One
     such column is too little evidence, because its first value may merely be something like "<0.5".
     """
-    body = head[_MAX_FURTHER_HEADERS:]
-    columns = {name: {values.to_name(each.get(name)) for each in body} - values.MISSING for name in head[0]}
+    body = first_rows[_MAX_FURTHER_HEADERS:]
+    columns = {name: {values.to_name(each.get(name)) for each in body} - values.MISSING for name in first_rows[0]}
     measured = [name for name, cells in columns.items() if len(cells) > 2 and all(map(values.is_number_or_date, cells))]
 
     def is_header(record: Record) -> bool:
         cells = [values.to_name(record.get(name)) for name in measured]
         return len(cells) > 1 and not any(each in values.MISSING or values.is_number_or_date(each) for each in cells)
 
-    return len(list(takewhile(is_header, head[:_MAX_FURTHER_HEADERS])))
+    return len(list(takewhile(is_header, first_rows[:_MAX_FURTHER_HEADERS])))

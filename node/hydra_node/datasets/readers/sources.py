@@ -11,10 +11,10 @@ from typing import Any
 
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
-from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect
+from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect_error
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats, records
 from hydra_node.datasets.readers import media as media_files
-from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
+from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, explain_read_errors, format_of
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
 from hydra_node.system import file_names
 
@@ -24,7 +24,7 @@ _DOCUMENTATION = re.compile(r"(readme|licen[cs]e|dataset_infos?|dataset_dict|sta
 _SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev|eval)(?:ing|id|idation|uation)?(?![a-z])", re.I)
 _METADATA = re.compile(r"(metadata|labels|train|test)\.(csv|tsv|jsonl|parquet|xlsx)", re.I)
 _COMMON_VOICE_SPLITS = ("train.tsv", "dev.tsv", "test.tsv")
-_HEAD_ROWS = 20  # by which the layout of a table is judged
+_FIRST_ROWS = 20  # by which the layout of a table is judged
 
 
 def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) -> "Source":
@@ -33,7 +33,7 @@ def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) 
     if not name:  # a script's unset variable would publish the current folder
         raise InvalidDataError("the data is ''", expected="a name")
     path = Path(name).expanduser()
-    with reading(name):
+    with explain_read_errors(name):
         if not path.exists():
             raise InvalidDataError(
                 f"{path.absolute()} does not exist",
@@ -74,9 +74,9 @@ class Source:
         """Return the error for an option that applies to none of the files, if there is one."""
         suffixes = set(map(format_of, self._files))
         if self.context.encoding and suffixes <= {*images.SUFFIXES, *excel.SUFFIXES, ".parquet", ".npz"}:
-            return no_effect("--encoding", "local text files")
+            return no_effect_error("--encoding", "local text files")
         if self.context.sheet and suffixes.isdisjoint(excel.SUFFIXES):
-            return no_effect("--sheet", "Excel files")
+            return no_effect_error("--sheet", "Excel files")
         return None
 
     def __iter__(self) -> Records:
@@ -93,7 +93,7 @@ class Source:
         labeled_texts = len(set(self._labels.values()) - {None}) > 1
         for path, file in self._files.items():
             label = {"label": self._labels[path]} if self._labels else {}
-            with reading(file.name):
+            with explain_read_errors(file.name):
                 if self._kind == "image":
                     yield file.name, {"image": media_files.read_image(file.path), **label}
                 elif self._kind == "table":
@@ -112,14 +112,14 @@ class Source:
         named = (*options.drop, *options.prompt.split(","), options.completion, options.messages)
         whole = column_roles.WHOLE_COLUMNS.union(map(str.lower, named))
         flat = ((where, records.flatten(record, whole)) for where, record in written)
-        first = list(islice(flat, _HEAD_ROWS))
-        head = [record for _, record in first]
-        if not head:
+        first = list(islice(flat, _FIRST_ROWS))
+        first_rows = [record for _, record in first]
+        if not first_rows:
             return flat
-        headers = records.count_further_headers(head)
+        headers = records.count_further_headers(first_rows)
         for where, _ in first[:headers]:
             self.context.report(f"left out {where}, which describes the columns")
-        return self._media.attach(chain(first[headers:], flat), head[headers:], folder)
+        return self._media.attach(chain(first[headers:], flat), first_rows[headers:], folder)
 
     def _report_files(self, paths: list[Path]) -> None:
         if self._is_folder and self._kind == "table":
@@ -213,10 +213,12 @@ class Source:
     def _names_files(self, table: Path, files: Sequence[Path]) -> bool:
         """Return whether the rows of a table name some of the `files`."""
         try:
-            with reading(table.name):
+            with explain_read_errors(table.name):
                 rows = (records.flatten(record, ()) for _, record in TABLES[format_of(table)](self._open(table)))
-                head = list(islice(rows, _HEAD_ROWS))
-                return bool(media_files.find_bare_names(head, files)) or media_files.has_suffixes(chain(head, rows))
+                first_rows = list(islice(rows, _FIRST_ROWS))
+                return bool(media_files.find_bare_names(first_rows, files)) or media_files.has_suffixes(
+                    chain(first_rows, rows)
+                )
         except InvalidDataError:
             # A table that should be read will raise its error then. A JSON file may well be no table at all.
             return format_of(table) != ".json"
@@ -238,7 +240,7 @@ class Source:
 
     def _open(self, path: Path) -> File:
         name = _shown(self.name / path) if self._is_folder else self.name
-        with reading(name):
+        with explain_read_errors(name):
             unpack = self._extractor.extract if format_of(path) == ".npz" else self._extractor.decompress
             plain = unpack(self._root / path)
             if format_of(path) == ".parquet":

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate, with_role
-from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option
+from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import (
     ReadOptions,
@@ -123,7 +123,7 @@ class Table:
             self._all_profiles = self.profiles
         self.profiles = {name: each for name, each in self.profiles.items() if name not in omitted}
         numbers = [each for each in self.profiles.values() if each.kind == "number"]
-        self.gap_spellings = {""}.union(*(each.placeholders for each in numbers))
+        self.missing_spellings = {""}.union(*(each.placeholders for each in numbers))
         self._has_decimal_commas = any("comma" in each.first for each in numbers)
         self.report(f"read {self.count:,} row(s) from {self.name}")
         for (name, value), count in self._skipped.items():
@@ -290,7 +290,7 @@ class Table:
 
         Beside recordings, only the columns that describe a speaker count, because each speaker is asked for them.
         """
-        doubtful = set(bookkeeping.suspect(self._all_profiles)).difference(self.options.use)
+        doubtful = set(bookkeeping.find_suspects(self._all_profiles)).difference(self.options.use)
         ignored = {*bookkeeping.find(self._all_profiles), *doubtful, *self.options.skipped_values()}
         groups = [name for name, profile in self.profiles.items() if name not in ignored and profile.has_groups]
         if any(profile.kind == "audio" for profile in self.profiles.values()):
@@ -456,7 +456,7 @@ class Table:
         """A mistyped value would count as a decision about its flag, and the flagged rows would be trained on."""
         for (name, value), count in self._skipped.items():
             if not count:
-                raise no_effect("--skip-rows", f"row whose {name!r} is {value!r}")
+                raise no_effect_error("--skip-rows", f"row whose {name!r} is {value!r}")
 
     def _check(self, name: str, column: Column) -> None:
         """Reject problems that only the entire column reveals."""
@@ -492,7 +492,7 @@ class Table:
         scale = self.options.scale
         column = partial(Column, name, kind, role)
         if kind == "category":
-            absent = bool(profile.placeholders & self.gap_spellings)
+            absent = bool(profile.placeholders & self.missing_spellings)
             return column(names=self._categories(name, role), missing=absent and role != "label")
         if kind == "number":
             return self._number_column(name, role)
@@ -535,7 +535,7 @@ class Table:
         if len(profile.names) > profile.max_names or profile.most_characters > values.MAX_NAME:
             raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
         # "NA" or "None" is a real category unless the source also uses it for missing numbers.
-        names = profile.names | (profile.placeholders - self.gap_spellings)
+        names = profile.names | (profile.placeholders - self.missing_spellings)
         if role == "label":
             names -= values.NULLS
         return tuple(sorted(names, key=_natural_order))
@@ -554,7 +554,7 @@ class Table:
             facts.append(f"from {profile.low:g} to {profile.high:g}")
         gaps = self.count - profile.scalars
         if column.missing and gaps:
-            spellings = ", ".join(map(repr, sorted(profile.placeholders & self.gap_spellings))) or "absent"
+            spellings = ", ".join(map(repr, sorted(profile.placeholders & self.missing_spellings))) or "absent"
             facts.append(f"{gaps:,} missing ({spellings})")
         facts += _doubts_about_names(column, profile)
         if column.kind == "text":

@@ -83,7 +83,7 @@ def write_script(folder: Path, recipe: Recipe, baseline_method: BaselineMethod |
     (folder / SCRIPT_FILE).write_text(text, encoding="utf-8", newline="\n")
 
 
-def placeholders_of(folder: Path) -> list[str]:
+def script_placeholders(folder: Path) -> list[str]:
     """Return what the script of the export in `folder` takes, such as ["RECORDING"], or [] if there is no script."""
     script = folder / SCRIPT_FILE
     synopsis = script.read_text(encoding="utf-8").splitlines()[0] if script.exists() else ""
@@ -93,7 +93,7 @@ def placeholders_of(folder: Path) -> list[str]:
 def script_command(folder: Path, sample: Path | None = None) -> str:
     """Return the command that runs an export's script, on the file `sample` or else on a placeholder such as TEXT."""
     script = folder / SCRIPT_FILE
-    arguments = [_shorten(sample)] if sample else placeholders_of(folder)
+    arguments = [_shorten(sample)] if sample else script_placeholders(folder)
     python = Path(sys.executable)  # noqa: TID251  a script does not import from the current directory
     return terminal.shell_command([_shorten(python), _shorten(script), *arguments])
 

@@ -19,8 +19,8 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.pretrained import library_errors, parse_config, skeleton
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.events import begin_stage
-from hydra_node.models.huggingface import heads, token_rows
+from hydra_node.events import report_stage
+from hydra_node.models.huggingface import classification_head, trainable_tokens
 from hydra_node.models.options import ANOTHER_MODEL, Note
 from hydra_node.models.recipe import Task, TransformersRecipe
 
@@ -56,7 +56,7 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
     else:
         name, _, revision = source.partition("@")
         note(f"fetching {source} from the Hugging Face Hub")
-        begin_stage(f"downloading {source}")
+        report_stage(f"downloading {source}")
         folder = _download(name, revision, ["config.json"])
         if (folder / "config.json").is_file():
             read_config(folder)  # which may refuse the model, and spare the sponsor gigabytes of weights
@@ -179,7 +179,7 @@ def architecture(task: Task, config: Any) -> Any:
 
 
 def _classes(task: Task) -> Any:
-    return getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING")
+    return getattr(transformers, f"MODEL_FOR_{task.traits.model_kind}_MAPPING")
 
 
 def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
@@ -187,14 +187,14 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
 
     The model is in float32, unless its checkpoint is large and has 16 bits. No stored weight is rounded.
 
-    A classifier gets an output for each of `labels`, and keeps its head if that has all; see `heads.plan_head`.
+    A classifier gets an output for each of `labels`; see `classification_head.plan_outputs`.
 
     Raises:
         UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
     """
-    begin_stage("loading the model")
+    report_stage("loading the model")
     config = read_config(folder)
-    head = heads.plan_head(config, task, labels)
+    head = classification_head.plan_outputs(config, task, labels)
     _check_direction(config, task)
     model_class = architecture(task, config)
     if model_class.config_class is config.sub_configs.get("text_config"):  # as the Auto classes do
@@ -266,7 +266,7 @@ def _check_direction(config: Any, task: Task) -> None:
             f"{config.model_type} models cannot transcribe speech", remedy="omit --model, or name a Whisper model"
         )
     is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
-    if is_encoder and task.traits.head == "CAUSAL_LM":
+    if is_encoder and task.traits.model_kind == "CAUSAL_LM":
         raise UnsupportedModelError(
             f"{config.model_type} is an encoder model", expected="a model that generates text", remedy=remedy
         )
@@ -332,7 +332,7 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
         model = _add_lora(model, backbone, recipe.lora)
         if recipe.trained_tokens:
             with library_errors("train the special tokens", "pass --lora 0"):
-                token_rows.make_trainable(model, recipe.trained_tokens)
+                trainable_tokens.make_trainable(model, recipe.trained_tokens)
     elif recipe.head_only:
         model.requires_grad_(False)
     for parameter in head:

@@ -15,15 +15,15 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import HydraError
-from hydra_node.events import counted
+from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
-from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
+from hydra_node.models.draft import Draft, count_trainable, explain_unsupported_model, store_samples
 from hydra_node.models.exported import data_terms
-from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
-from hydra_node.models.huggingface.round_trip import check_round_trip
+from hydra_node.models.huggingface import base_model, classification_head, processor_files, tasks
+from hydra_node.models.huggingface.export_check import check_export
 from hydra_node.models.huggingface.tasks import target_slots
-from hydra_node.models.huggingface.tasks.base import Preprocessor
+from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
 from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
 from hydra_node.models.huggingface.tasks.whisper import compare_sizes
 from hydra_node.models.huggingface.warm_start import warm_start
@@ -112,7 +112,7 @@ def draft(
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    check_round_trip(files, preprocessor, data, rows)
+    check_export(files, preprocessor, data, rows)
     recipe = TransformersRecipe(
         task, options.lora or 0, options.head_only, tokens, data.used_columns(), preprocessor.prompt_format
     )
@@ -143,7 +143,7 @@ def draft(
     )
     if from_scratch or task.traits.label_kind != "category":
         return drafted
-    keeps_head = heads.plan_head(base_model.read_config(folder), task, names).is_unchanged
+    keeps_head = classification_head.plan_outputs(base_model.read_config(folder), task, names).is_unchanged
     return _fit_output_layer(model, drafted, stored, ordered.rows, note, keeps_head=keeps_head)
 
 
@@ -163,7 +163,7 @@ def _fit_output_layer(
     model: Any, drafted: Draft, stored: sharded.DatasetReader, rows: Indices, note: Note, *, keeps_head: bool
 ) -> Draft:
     """Run `warm_start` on a classifier, and add its embeddings to the draft. `rows` has each stored sample's row."""
-    with naming_the_architecture(drafted):
+    with explain_unsupported_model(drafted):
         embeddings = warm_start(model, drafted, stored, note, keeps_head=keeps_head)
     if embeddings or keeps_head:
         base_model.freeze_hidden_head(model)
@@ -206,7 +206,7 @@ def _encode_rows(
     left_out = preprocessor.left_out
     is_empty = True
     readability = ReadabilityCheck(preprocessor.processor, data.used_columns())
-    rows = counted(data.read(chosen), len(chosen), "preparing the data for the model")
+    rows = with_progress(data.read(chosen), len(chosen), "preparing the data for the model")
     for index, row in zip(chosen.tolist(), rows, strict=True):
         try:
             with pretrained.library_errors("preprocess it"):

@@ -71,7 +71,7 @@ def fit_probe(features: Floats, labels: Indices, classes: int) -> LinearProbe:
     return LinearProbe(fit_logistic(features, labels, classes, best), losses[best], best)
 
 
-def imitate(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
+def distill(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
     """Return the layer that maps `features` (N, features) closest to `logits` (N, classes), by ridge regression.
 
     Another classifier's scores say much more about each sample than its label does (Ba and Caruana 2014, arXiv

@@ -21,7 +21,7 @@ from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.fidelity import eager
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
-from hydra_node.events import counted
+from hydra_node.events import with_progress
 from hydra_node.models.buckets import MAX_TOKENS, MIN_LENGTH
 from hydra_node.models.draft import Draft, FrozenEmbeddings, count_trainable
 from hydra_node.models.huggingface import base_model
@@ -31,8 +31,8 @@ from hydra_node.models.huggingface.linear_probe import (
     Floats,
     LinearLayer,
     LinearProbe,
+    distill,
     fit_probe,
-    imitate,
 )
 from hydra_node.models.options import Note
 
@@ -103,7 +103,7 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
             scores = _best_scores(train, baseline)
             if any(each.requires_grad for each in base_model.backbone_parameters(model)):
                 scores /= TEMPERATURE
-            _assign(layer, imitate(train.features, scores, has_bias=layer.bias is not None))
+            _assign(layer, distill(train.features, scores, has_bias=layer.bias is not None))
     embeddings = [train.embeddings]
     if len(validation_rows):
         embeddings.append(_run_frozen(model, drafted, samples, validation_rows).embeddings)
@@ -166,7 +166,7 @@ def _batches(drafted: Draft, samples: SampleSource, rows: Indices) -> Iterator[t
     """Yield small batches of similar length, each with the positions of its samples in `rows`."""
     size = _SORTED_TEXTS if drafted.lengths else _PHOTOS_AT_ONCE
     starts = range(0, len(rows), size)
-    for start in counted(starts, len(starts), "running the pretrained model", "batches"):
+    for start in with_progress(starts, len(starts), "running the pretrained model", "batches"):
         read = samples.take(rows[start : start + size])
         lengths = read.lengths_or_zeros()
         longest_first = np.argsort(-lengths, kind="stable")

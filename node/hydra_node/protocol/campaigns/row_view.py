@@ -226,7 +226,7 @@ class RowView:
 
 def written_texts(columns: Sequence[Column], values: Cells) -> list[str]:
     """Return all that a contributor has written into a row: texts, messages, and categories other than its label."""
-    written = [column for column in columns if column.kind in _TEXT_KINDS or cells.is_open(column)]
+    written = [column for column in columns if column.kind in _TEXT_KINDS or cells.accepts_new_categories(column)]
     return [text for _, text in _turns(written, values) if text]
 
 
@@ -250,7 +250,7 @@ def message_text(message: ChatMessage) -> str:
 
 def _lines(texts: Iterable[str]) -> str:
     """Join texts so that every Python release reads them alike."""
-    return unicode.inert("\n".join(filter(None, texts)))
+    return unicode.mask_new_characters("\n".join(filter(None, texts)))
 
 
 def _numbers(column: Column, value: Any) -> list[float]:

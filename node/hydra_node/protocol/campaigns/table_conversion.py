@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from hydra_node.datasets import audio, cells, images, items
 from hydra_node.datasets.columns import Column, Kind, Row, abbreviate
-from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
+from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect_error
 from hydra_node.datasets.readers import ReadOptions, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
@@ -51,9 +51,9 @@ def infer_columns(
     label = RowView(tuple(inferred)).class_column
     kinds = {column.kind for column in inferred if column.role not in ("label", "unused")}
     if image_size and "image" not in kinds:
-        raise no_effect("--image-size", "image files")
+        raise no_effect_error("--image-size", "image files")
     if text_bytes and kinds.isdisjoint(_WRITTEN_KINDS):
-        raise no_effect("--text-bytes", "texts or categories")
+        raise no_effect_error("--text-bytes", "texts or categories")
 
     columns = []
     for column in inferred:
@@ -88,7 +88,9 @@ def table_to_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, i
     if extra:
         table.report(f"left out columns that the campaign does not collect: {abbreviate(extra)}")
     gaps = {
-        column.name: _note_categories(table, name, column) for name, column in matched.items() if cells.is_open(column)
+        column.name: _note_categories(table, name, column)
+        for name, column in matched.items()
+        if cells.accepts_new_categories(column)
     }
     found: list[tuple[str, items.Item]] = []
     total = 0
@@ -208,7 +210,7 @@ def _note_categories(table: Table, name: str, column: Column) -> set[str]:
     """Report a column's new categories, which may be typing errors, and return the spellings that mean a gap."""
     profile = table.profiles[name]
     # "None" can be an answer and "NA" a country, so they are gaps only where gaps are known to occur.
-    gaps = set(MISSING if column.missing else table.gap_spellings).difference(column.names)
+    gaps = set(MISSING if column.missing else table.missing_spellings).difference(column.names)
     spelled_out = sorted(profile.placeholders & (gaps - {""}))
     if spelled_out:
         table.report(f"column {name!r}: read as missing: {abbreviate(spelled_out)}")
@@ -229,7 +231,7 @@ def _to_item(columns: Sequence[Column], row: Row) -> items.Item:
 
 def _item_value(column: Column, value: Any) -> Any:
     """Convert a value of a `Row` to one of `items.Cells`."""
-    if value is None or cells.is_open(column):
+    if value is None or cells.accepts_new_categories(column):
         return cells.respell_group(column, value)
     if isinstance(value, bytes):
         resize = images.shrink if column.kind == "image" else images.to_pixels  # an array has only one shape

@@ -19,7 +19,7 @@ import numpy as np
 from msgspec import Meta, ValidationError
 
 from hydra_node.datasets import items
-from hydra_node.datasets.cells import is_open
+from hydra_node.datasets.cells import accepts_new_categories
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.readers import values
 from hydra_node.errors import HydraError
@@ -201,7 +201,7 @@ def _subjects(view: RowView) -> dict[str, _Subject]:
     subjects = {}
     if view.class_column:
         subjects = {"class": _Subject.CLASS, view.class_column.name: _Subject.CLASS}
-    cells = [column for column in view.columns if column.kind == "number" or is_open(column)]
+    cells = [column for column in view.columns if column.kind == "number" or accepts_new_categories(column)]
     return subjects | {column.name: _Subject(column.kind) for column in cells}
 
 

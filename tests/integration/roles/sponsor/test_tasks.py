@@ -61,7 +61,7 @@ def test_the_task_is_inferred_and_even_two_rows_get_a_validation_split(draft, ta
 @pytest.mark.parametrize("task", Task)
 def test_every_task_learns(ipfs, draft, tmp_path, task):
     """A new task gets a model for its head, and rows for its kind of label."""
-    model = {"CAUSAL_LM": "gpt2", "IMAGE_CLASSIFICATION": "vit"}.get(task.traits.head, "bert")
+    model = {"CAUSAL_LM": "gpt2", "IMAGE_CLASSIFICATION": "vit"}.get(task.traits.model_kind, "bert")
     rows = {each.traits.label_kind: ROWS[each] for each in ROWS}
     if model == "vit":
         write_files(tmp_path, {"red.png": picture("red"), "blue.png": picture("blue")})

@@ -68,8 +68,8 @@ def test_a_loop_in_a_thread_reports_its_count_to_the_listener_of_its_own_operati
     told: list[Event] = []
 
     async def work(_report: Listener) -> list[str]:
-        return await asyncio.to_thread(list, events.counted("ab", 2, "testing", "clips"))
+        return await asyncio.to_thread(list, events.with_progress("ab", 2, "testing", "clips"))
 
     assert Operation.start(work, told.append).result() == ["a", "b"]
-    events.begin_stage("something else")
+    events.report_stage("something else")
     assert told == [Busy("testing: 0 of 2 clips"), Busy("testing: 1 of 2 clips")]

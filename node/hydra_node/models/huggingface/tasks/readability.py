@@ -11,7 +11,7 @@ from typing import Any
 
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.models.options import InvalidRequestError, Note
-from hydra_node.models.sample_text import shorten
+from hydra_node.models.text_preview import preview_text
 
 MULTILINGUAL_ENCODER = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
 MULTILINGUAL_DECODER = "Qwen/Qwen2.5-0.5B"
@@ -46,7 +46,7 @@ class ReadabilityCheck:
         for column, text in self._texts(row):
             if self._is_unreadable(text[:_CHECKED_CHARACTERS]):
                 self._unreadable += 1
-                self._example = self._example or f"row {index + 1:,}, column {column.name!r} ({shorten(text, 40)})"
+                self._example = self._example or f"row {index + 1:,}, column {column.name!r} ({preview_text(text, 40)})"
                 return
 
     def conclude(self, note: Note, *, only_warns: bool = False) -> None:

@@ -13,7 +13,7 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row
 from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor
+from hydra_node.models.huggingface.tasks.preprocessor import Batch, Preprocessor
 from hydra_node.models.options import InvalidRequestError, Note
 
 DEFAULT_MAX_LENGTH = 1024
@@ -57,7 +57,7 @@ class TextPreprocessor(Preprocessor):
         tokenizer.model_max_length = self._max_length
         tokenizer.init_kwargs[_CAPACITY_SETTING] = capacity
         if self.model.can_generate():
-            fit_generation(self.model, tokenizer, capacity, self.note)
+            configure_generation(self.model, tokenizer, capacity, self.note)
 
     def _load_tokenizer(self) -> Any:
         folder = self.folder
@@ -141,7 +141,7 @@ def _refuse_outside_files(config: Path, value: Any) -> None:
                 )
 
 
-def fit_generation(model: Any, tokenizer: Any, capacity: int, note: Note) -> None:
+def configure_generation(model: Any, tokenizer: Any, capacity: int, note: Note) -> None:
     """Replace a language model's `generation_config` by one under which it can write what it was trained to write.
 
     A base model's settings suit its former task. With a `min_length` of 56, for example, it would follow a perfectly

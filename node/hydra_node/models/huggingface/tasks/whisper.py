@@ -73,7 +73,7 @@ def prefix_tokens(model: Any, language: str | None) -> list[int]:
     return [settings.decoder_start_token_id, *task, settings.no_timestamps_token_id]
 
 
-def fit_decoding(model: Any, language: str | None, tokens: Set[int] | None) -> list[int] | None:
+def configure_decoding(model: Any, language: str | None, tokens: Set[int] | None) -> list[int] | None:
     """Replace a model's `generation_config`, so that it transcribes in `language` as it was trained to.
 
     Args:
@@ -120,7 +120,7 @@ def allow_all_tokens(folder: Path) -> None:
     file.write_text(json.dumps(settings, indent=2), encoding="utf-8", newline="\n")
 
 
-def fit_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[int]) -> None:
+def record_clip_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[int]) -> None:
     """Record how long the training clips are, given each one's `seconds` and number of `tokens`.
 
     `exported.recognizer` cuts long recordings to such lengths. The limits on tokens end a model that repeats itself.

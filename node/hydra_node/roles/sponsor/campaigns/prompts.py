@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from hydra_node.datasets import audio, items
 from hydra_node.datasets.columns import Column, abbreviate, with_role
-from hydra_node.datasets.errors import InvalidDataError, no_effect
+from hydra_node.datasets.errors import InvalidDataError, no_effect_error
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.archives import reading
@@ -110,7 +110,7 @@ def count_recordings(prompts: Prompts, hours: float, report: Report) -> int:
         InvalidDataError: The prompts are not sentences to read aloud.
     """
     if not prompts.sentences:
-        raise no_effect("--hours", "sentences to read aloud")
+        raise no_effect_error("--hours", "sentences to read aloud")
     mean_seconds = sum(map(reading_seconds, prompts.sentences)) / len(prompts)
     wanted = max(math.ceil(3600 * hours / mean_seconds), MIN_ITEMS)
     readings = wanted / len(prompts)

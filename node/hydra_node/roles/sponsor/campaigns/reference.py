@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from hydra_node.datasets.columns import abbreviate
-from hydra_node.datasets.errors import no_effect
+from hydra_node.datasets.errors import no_effect_error
 from hydra_node.datasets.items import Item
 from hydra_node.models.options import Note
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct_items
@@ -94,7 +94,7 @@ def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: Ro
 def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> UncheckedCases:
     """Say which columns, classes and languages go unchecked. Raises HydraError for a `declared` language."""
     if declared and view.modality != "text":
-        raise no_effect("--language", "texts or speech")
+        raise no_effect_error("--language", "texts or speech")
     check_codes(declared)
     abstention = UncheckedCases.of(view, reference, declared)
     rare = [name for label, name in enumerate(view.class_names) if label in abstention.rare_classes]

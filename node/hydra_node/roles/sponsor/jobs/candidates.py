@@ -20,7 +20,7 @@ from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric
 from hydra_node.evaluation.results import Assessment
-from hydra_node.events import begin_stage, counted
+from hydra_node.events import report_stage, with_progress
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod
@@ -167,11 +167,11 @@ class Candidates:
         from hydra_node.evaluation.predictions import metric_of, predict  # imports torch
 
         data = sharded.open_dataset(self.ipfs, Cid.parse(validation.dataset))
-        rows = counted(data.read(validation.rows), len(validation.rows), "testing the trained model")
+        rows = with_progress(data.read(validation.rows), len(validation.rows), "testing the trained model")
         trained = predict(self.trained_folder, recipe, rows, generations=EXAMPLES)
         reference = list(validation.baseline_predictions)
         if not validation.baseline:
-            rows = counted(data.read(validation.rows), len(validation.rows), "testing the untrained model")
+            rows = with_progress(data.read(validation.rows), len(validation.rows), "testing the untrained model")
             reference = predict(self.baseline_folder, recipe, rows, generations=EXAMPLES)
         further = []
         truths = {each.truth for each in trained if each.size}
@@ -184,7 +184,7 @@ class Candidates:
 
     def _save(self, name: str, parameters: Vector | None) -> Path:
         """Create a folder with the job's recipe and, if there are `parameters`, the job's model with those."""
-        begin_stage(f"building the {name} model")
+        report_stage(f"building the {name} model")
         folder = self.scratch / name
         filesystem.discard(folder)  # an earlier attempt may have failed
         folder.mkdir()

@@ -21,7 +21,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation.curve import Metrics, ValidationCurve
 from hydra_node.evaluation.results import Validation
-from hydra_node.events import begin_stage
+from hydra_node.events import report_stage
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -114,7 +114,7 @@ async def find_model(
         own = msgspec.structs.replace(own, may_export_baseline=False)
 
     if own and step is None:
-        begin_stage("choosing the best version of the model")
+        report_stage("choosing the best version of the model")
         try:
             await complete_curve(ipfs, spec, folder, own, published)
         except (HydraError, OSError) as error:

@@ -3,7 +3,7 @@
 _TEXT_CHARACTERS = 300
 
 
-def shorten(text: str, limit: int = _TEXT_CHARACTERS) -> str:
+def preview_text(text: str, limit: int = _TEXT_CHARACTERS) -> str:
     """Escape what a terminal would act on, and cut out the middle: special tokens stand at a text's two ends."""
     escaped = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
     if len(escaped) <= limit:

@@ -13,7 +13,7 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row
 from hydra_node.models.draft import classification_loss
-from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor, required
+from hydra_node.models.huggingface.tasks.preprocessor import Batch, Preprocessor, required
 from hydra_node.models.options import InvalidRequestError
 
 

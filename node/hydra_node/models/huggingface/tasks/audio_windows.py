@@ -41,7 +41,7 @@ _LEVELS_PER_UNIT = 127
 _BYTE_VALUES = [256**place for place in range(4)]  # of each byte in an int32
 
 
-def choose_whole_share(seconds: Sequence[float]) -> float:
+def choose_padded_share(seconds: Sequence[float]) -> float:
     """Return the share of the clips that keep the whole window, given how long each one lasts.
 
     A tenth is known to be enough. For short clips that would more than double the work, so they get fewer.
@@ -59,18 +59,18 @@ def window_feeds(mel_bins: int) -> list[Feed]:
     ]
 
 
-def make_window(clip: audio.Clip, extractor: Any, whole_share: float, seed: int) -> Row:
+def make_window(clip: audio.Clip, extractor: Any, padded_share: float, seed: int) -> Row:
     """Return the fields of the sample in which a job hears a clip.
 
     Args:
         clip: The recording.
         extractor: Whisper's feature extractor.
-        whole_share: The probability that the clip gets the whole window.
+        padded_share: The probability that the clip gets the whole window.
         seed: The job's seed.
     """
     random = np.random.default_rng([seed, zlib.crc32(audio.to_bytes(clip))])
     waveform = audio.to_waveform(clip)
-    is_whole = random.random() < whole_share
+    is_whole = random.random() < padded_share
     if is_whole:
         waveform = _add_pauses(waveform, random)
     # Two more positions let the last frames fade into the silence, as they do in a whole window.

@@ -8,7 +8,7 @@ from hydra_node.models.recipe import Task
 from hydra_node.system.terminal import pluralize
 
 
-class HeadPlan(NamedTuple):
+class ClassifierOutputs(NamedTuple):
     """The names of a model's outputs: those of its `saved` head, and the `outputs` that it has in the job."""
 
     saved: tuple[str, ...]
@@ -27,7 +27,7 @@ class HeadPlan(NamedTuple):
         return f"existing head with {pluralize(len(self.outputs), 'output')}"
 
 
-def plan_head(config: Any, task: Task, labels: Sequence[str]) -> HeadPlan:
+def plan_outputs(config: Any, task: Task, labels: Sequence[str]) -> ClassifierOutputs:
     """Match the `labels` of a job's data by name with the outputs in a saved model's config.
 
     If the model knows all labels, it keeps its head, with the outputs that the data lacks. Otherwise it gets a new head
@@ -35,7 +35,7 @@ def plan_head(config: Any, task: Task, labels: Sequence[str]) -> HeadPlan:
     """
     saved = _saved_outputs(config, task)
     knows_all = set(labels) <= set(saved)
-    return HeadPlan(saved, saved if knows_all else tuple(labels))
+    return ClassifierOutputs(saved, saved if knows_all else tuple(labels))
 
 
 def _saved_outputs(config: Any, task: Task) -> tuple[str, ...]:

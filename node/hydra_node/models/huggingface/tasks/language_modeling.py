@@ -12,7 +12,6 @@ from torch.nn import functional
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import ChatMessage, Row, with_role
 from hydra_node.models.draft import IGNORE_INDEX
-from hydra_node.models.huggingface.tasks.base import Batch
 from hydra_node.models.huggingface.tasks.chat import (
     PLAIN_CHAT_TEMPLATE,
     PROBE,
@@ -22,9 +21,10 @@ from hydra_node.models.huggingface.tasks.chat import (
     response_indices,
     to_dialogue,
 )
+from hydra_node.models.huggingface.tasks.chunked_loss import next_token_loss
+from hydra_node.models.huggingface.tasks.preprocessor import Batch
 from hydra_node.models.huggingface.tasks.target_slots import TargetSlots
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
-from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
 
@@ -127,11 +127,11 @@ class LanguageModeling(TextPreprocessor):
 
     def _plain(self, text: str) -> Iterator[Row]:
         ids = self._tokenize_document("", text).ids
-        # Windows overlap by one token, so that every token but the first is a target exactly once.
+        # Chunks overlap by one token, so that every token but the first is a target exactly once.
         for start in range(0, len(ids) - 1, self._max_length - 1):
-            window = ids[start : start + self._max_length]
-            self._count_targets(window[1:])
-            yield self._sample(window, window)
+            chunk = ids[start : start + self._max_length]
+            self._count_targets(chunk[1:])
+            yield self._sample(chunk, chunk)
 
     def _conversation(self, dialogue: Dialogue) -> Iterator[Row]:
         messages = [*dialogue.prompt, *dialogue.completion]

@@ -15,10 +15,10 @@ from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import Row, with_role
-from hydra_node.events import counted
+from hydra_node.events import with_progress
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
-from hydra_node.models.huggingface.tasks import speech_windows, whisper
-from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor, required
+from hydra_node.models.huggingface.tasks import audio_windows, whisper
+from hydra_node.models.huggingface.tasks.preprocessor import Batch, Preprocessor, required
 from hydra_node.models.huggingface.tasks.text import token_label_feed
 from hydra_node.models.options import InvalidRequestError
 
@@ -66,13 +66,13 @@ class Transcription(Preprocessor):
 
         clips = [
             (len(required(row, self._recording)) / audio.SAMPLE_RATE, self._tokenize(row))
-            for row in counted(data.read(np.sort(rows)), len(rows), "measuring the recordings", "clips")
+            for row in with_progress(data.read(np.sort(rows)), len(rows), "measuring the recordings", "clips")
         ]
         # If no row is usable, `encode` finds that out and says why.
         seconds, tokens = zip(*[each for each in clips if not self._reason_to_skip(each[1])] or clips, strict=True)
-        self._whole_share = speech_windows.choose_whole_share(seconds)
-        self._vocabulary = whisper.fit_decoding(self.model, language, choose_vocabulary(tokens))
-        whisper.fit_lengths(self.model, seconds, [len(each) for each in tokens])
+        self._padded_share = audio_windows.choose_padded_share(seconds)
+        self._vocabulary = whisper.configure_decoding(self.model, language, choose_vocabulary(tokens))
+        whisper.record_clip_lengths(self.model, seconds, [len(each) for each in tokens])
         if self._vocabulary:
             self.note(f"the model will write only the {len(self._vocabulary):,} pieces of words in the transcripts")
 
@@ -81,7 +81,7 @@ class Transcription(Preprocessor):
         # A token passes through about as many weights in the decoder as a position does in the encoder.
         output_weights = len(self._vocabulary or range(config.vocab_size)) * config.d_model
         self.slot_cost = 1 + output_weights / self.model.get_encoder().num_parameters()
-        return [*speech_windows.window_feeds(config.num_mel_bins), token_label_feed(config.vocab_size)]
+        return [*audio_windows.window_feeds(config.num_mel_bins), token_label_feed(config.vocab_size)]
 
     def encode(self, row: Row) -> Iterator[Row]:
         clip = required(row, self._recording)
@@ -90,11 +90,11 @@ class Transcription(Preprocessor):
             self.changes[f"skipped because {reason}"] += 1
         else:
             self.targets += len(labels)
-            yield self._window(clip, self._whole_share) | {"label": labels}
+            yield self._window(clip, self._padded_share) | {"label": labels}
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         assert self.slots is not None
-        sound = whisper.encode_sound(model, speech_windows.read_features(batch["input"], batch["levels"]))
+        sound = whisper.encode_sound(model, audio_windows.read_features(batch["input"], batch["levels"]))
         labels = batch["label"][:, : self.slots.count(sound.shape[1])]
         return transcript_loss(model, sound, self._prefix, labels, self._vocabulary)
 
@@ -112,8 +112,8 @@ class Transcription(Preprocessor):
             return "the transcript is empty"
         return "the transcript spells out a control token, such as <|en|>" if max(text) >= end else ""
 
-    def _window(self, clip: audio.Clip, whole_share: float) -> Row:
-        return speech_windows.make_window(clip, self.processor.feature_extractor, whole_share, self.options.seed)
+    def _window(self, clip: audio.Clip, padded_share: float) -> Row:
+        return audio_windows.make_window(clip, self.processor.feature_extractor, padded_share, self.options.seed)
 
     def _tokenize(self, row: Row) -> list[int]:
         tokenizer = self.processor.tokenizer
@@ -150,9 +150,9 @@ class Transcription(Preprocessor):
         tokens = whisper.language_tokens(model)
         if (inherited := getattr(model.generation_config, "language", None)) in tokens:
             return str(inherited)  # all that an earlier job has taught the model follows this token
-        windows = [self._window(row[self._recording], whole_share=0) for row in rows]
+        windows = [self._window(row[self._recording], padded_share=0) for row in rows]
         batches = [[torch.tensor(window[name][None]) for name in ("input", "levels")] for window in windows]
-        sounds = [whisper.encode_sound(model, speech_windows.read_features(*batch)) for batch in batches]
+        sounds = [whisper.encode_sound(model, audio_windows.read_features(*batch)) for batch in batches]
         start = torch.tensor([[model.generation_config.decoder_start_token_id]])
         logits: Any = sum(model(encoder_outputs=(sound,), decoder_input_ids=start).logits[0, 0] for sound in sounds)
         heard = sorted(tokens, key=lambda code: -float(logits[tokens[code]]))[:_HEARD_LANGUAGES]

@@ -11,7 +11,7 @@ from PIL import Image
 from hydra_node.compute.exact.tracing import trace_forward
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column
-from hydra_node.models.huggingface.tasks.vision import ImageClassification
+from hydra_node.models.huggingface.tasks.image_classification import ImageClassification
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from tests.support.exact.comparison import run_everywhere
 

@@ -11,7 +11,7 @@ from torch.utils.hooks import RemovableHandle
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row
 from hydra_node.models.draft import classification_loss
-from hydra_node.models.huggingface.tasks.base import Batch
+from hydra_node.models.huggingface.tasks.preprocessor import Batch
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs
 from hydra_node.models.options import InvalidRequestError
 

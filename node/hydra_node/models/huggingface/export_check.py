@@ -14,7 +14,7 @@ from hydra_node.datasets.columns import Row
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface import processor_files
-from hydra_node.models.huggingface.tasks.base import Preprocessor
+from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
 from hydra_node.models.huggingface.tasks.text import load_tokenizer
 from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.system import filesystem
@@ -22,9 +22,7 @@ from hydra_node.system import filesystem
 _CHECKED_ROWS = 8
 
 
-def check_round_trip(
-    files: Mapping[str, bytes], preprocessor: Preprocessor, data: DatasetReader, rows: Indices
-) -> None:
+def check_export(files: Mapping[str, bytes], preprocessor: Preprocessor, data: DatasetReader, rows: Indices) -> None:
     """Export a draft's `files`, load them with plain transformers, and require the same samples for some rows.
 
     Args:
