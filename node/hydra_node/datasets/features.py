@@ -71,7 +71,9 @@ def _encode(column: Column, values: list[Any]) -> NDArray[Any]:
     if column.kind == "category":
         return np.equal.outer(np.array(values, np.float64), np.arange(len(column.names)))
     if column.kind == "number" and column.missing:
-        return _encode_with_gaps(column, np.array(values, np.float64))
+        numbers = np.array(values, np.float64)
+        filled = np.nan_to_num(numbers, nan=column.mean)
+        return np.stack([(filled - column.mean) / column.scale, np.isnan(numbers)], axis=1)
     if any(value is None for value in values):
         raise InvalidDataError(f"column {column.name!r}: the value is missing")
     if column.kind == "image":
@@ -79,8 +81,3 @@ def _encode(column: Column, values: list[Any]) -> NDArray[Any]:
         return np.array([np.atleast_3d(each).transpose(2, 0, 1) for each in pixels], np.float32) / 255
     array: NDArray[np.floating] = np.array(values, "f8" if column.kind == "number" else "f4")
     return (array - column.mean) / column.scale
-
-
-def _encode_with_gaps(column: Column, numbers: NDArray[np.float64]) -> NDArray[np.float64]:
-    filled = np.nan_to_num(numbers, nan=column.mean)
-    return np.stack([(filled - column.mean) / column.scale, np.isnan(numbers)], axis=1)

@@ -21,7 +21,6 @@ from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.exported.baseline_model import MAX_NGRAM_CHARACTERS, BaselineMethod, BaselineModel
-from hydra_node.models.exported.weights import read_network
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
 
@@ -67,7 +66,7 @@ def predict(
         if baseline_model and baseline_model.method is not BaselineMethod.EMBEDDINGS:
             return list(_run_baseline_model(baseline_model, recipe, labels[0], iter(rows)))
         if isinstance(recipe, NetworkRecipe):
-            return list(predict_with_network(builtin.to_module(read_network(folder)), recipe, rows, labels[0]))
+            return list(predict_with_network(builtin.load_network(folder), recipe, rows, labels[0]))
         return _run_transformers(folder, recipe, rows, labels, baseline_model, generations=generations)
 
 

@@ -8,6 +8,7 @@ import dataclasses
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -27,7 +28,7 @@ from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
-from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, ExportedNetwork, count_outputs
+from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, count_outputs, read_network
 from hydra_node.models.hyperparameters import FROM_SCRATCH, mlp_defaults, schedule, scored_rows, table_defaults
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import NetworkRecipe, SmallModel
@@ -181,9 +182,9 @@ def _sample_training(
     return np.array([row["input"] for row in rows]), np.array([row["label"] for row in rows])
 
 
-def to_module(network: ExportedNetwork) -> nn.Module:
+def load_network(folder: Path) -> nn.Module:
     """Return an exported network as a module in eval mode, which reads normalized features."""
-    recipe, tensors = network
+    recipe, tensors = read_network(folder)
     shape = feature_shape(recipe.columns)
     outputs = count_outputs(recipe)
     with torch.device("meta"):  # draws no random weights

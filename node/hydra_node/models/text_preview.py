@@ -1,9 +1,7 @@
 """Quote a text from a job's data in one line. The data may be a stranger's, so the line is escaped."""
 
-_TEXT_CHARACTERS = 300
 
-
-def preview_text(text: str, limit: int = _TEXT_CHARACTERS) -> str:
+def preview_text(text: str, limit: int) -> str:
     """Escape what a terminal would act on, and cut out the middle: special tokens stand at a text's two ends."""
     escaped = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
     if len(escaped) <= limit:

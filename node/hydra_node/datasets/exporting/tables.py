@@ -1,7 +1,7 @@
 """Write a dataset as one Parquet file."""
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -61,21 +61,16 @@ def write_rows(
     metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
     types = {column.name: _export_type(data, column) for column in columns}
     schema = pa.schema(types | {name: cells.type for name, cells in added.items()}, metadata)
+    size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
     with pq.ParquetWriter(path, schema) as writer:
-        for batch in _batches(data, indices):
+        for start in range(0, max(1, len(indices)), size):  # no rows give one empty batch
+            batch = indices[start : start + size]
             rows = data.take(batch)
             cells = {name: [_export_value(row[name]) for row in rows] for name in types}
             for name, names in spelled_out.items():
                 cells[name] = names.take(pa.array(cells[name], pa.int64()))
             cells |= {name: column.take(pa.array(batch, pa.int64())) for name, column in added.items()}
             writer.write_table(pa.table(cells, schema=schema))
-
-
-def _batches(data: DatasetReader, indices: Sequence[int]) -> Iterator[Sequence[int]]:
-    """Divide the `indices` of rows into batches of about _BATCH_BYTES. No rows give one empty batch."""
-    size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
-    for start in range(0, max(1, len(indices)), size):
-        yield indices[start : start + size]
 
 
 def _export_type(data: DatasetReader, column: Column) -> Any:

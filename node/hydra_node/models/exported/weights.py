@@ -4,7 +4,7 @@ import json
 import math
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -31,14 +31,7 @@ _ENCODING = ("bin_features", "bin_starts", "bin_widths", "means", "scales")
 Shapes = dict[str, tuple[int, ...]]
 
 
-class ExportedNetwork(NamedTuple):
-    """A network's recipe, and the tensors of its state dict, which are known to fit the recipe."""
-
-    recipe: NetworkRecipe
-    tensors: dict[str, NDArray[Any]]
-
-
-def read_network(folder: Path) -> ExportedNetwork:
+def read_network(folder: Path) -> tuple[NetworkRecipe, dict[str, NDArray[Any]]]:
     """Read an exported folder. No memory is allocated for sizes that only the recipe claims.
 
     Raises:
@@ -53,7 +46,7 @@ def read_network(folder: Path) -> ExportedNetwork:
             f"the model's tensors and columns are not those of Hydra's {recipe.network}",
             remedy="to inspect a job's bare tensors, export it with --out FILE.safetensors",
         )
-    return ExportedNetwork(recipe, dict(tensors))
+    return recipe, dict(tensors)
 
 
 def write_description(folder: Path, recipe: NetworkRecipe) -> None:

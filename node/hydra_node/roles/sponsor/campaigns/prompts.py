@@ -13,7 +13,7 @@ from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
-from hydra_node.datasets.readers.archives import reading
+from hydra_node.datasets.readers.archives import explain_read_errors
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.splitting import DEFAULT_SHARE
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, check_prompt_columns
@@ -46,7 +46,7 @@ def open_prompts(
     """Open the value of `--prompts`, and call `read_prompts`. `options` are those of the `reference`, if any."""
     own = ReadOptions(image=options.image, personal_data=options.personal_data) if reference else options
     if source.lower().endswith(".txt"):
-        with reading(source):
+        with explain_read_errors(source):
             if Path(source).expanduser().stat().st_size > MAX_PROMPTS_BYTES:
                 raise ValueError(f"it exceeds {MAX_PROMPTS_BYTES:,} bytes")
         own = dataclasses.replace(own, by_line=True, encoding=options.encoding)
