@@ -39,7 +39,7 @@ from hydra_node.devnet import chains
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_validator.committee.retention import keep_for_good
+from hydra_validator.committee.retention import pin_permanently
 
 MODE = result.Mode.PAID
 TRAINER, VALIDATOR = "trainer", "validator"
@@ -100,7 +100,7 @@ def add_past(cluster: Cluster, jobs: int) -> None:
     documents = {Cid.of(Multicodec.DAG_CBOR, block): block for block in blocks}
     store = BlockStore(cluster.folder / VALIDATOR / "store")
     store.put_all(documents)
-    keep_for_good(store, list(documents))
+    pin_permanently(store, list(documents))
 
 
 async def count_requests(requests: Counter[str], seconds: float, cases: Mapping[str, str]) -> list[Row]:

@@ -10,7 +10,12 @@ import importlib
 from concurrent.futures import ProcessPoolExecutor
 
 SOURCES = ("node", "validator")
-MODULES = ("hydra_node.devnet.embedded.evm", "hydra_validator.cli", "hydra_validator.scoring.scorer", "torch._dynamo")
+MODULES = (
+    "hydra_node.devnet.embedded.evm",
+    "hydra_validator.cli",
+    "hydra_validator.scoring.item_scorer",
+    "torch._dynamo",
+)
 
 
 def compile_kernels() -> None:

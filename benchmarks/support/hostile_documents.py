@@ -46,7 +46,7 @@ from hydra_node.protocol.campaigns.prompts import download_prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.jobs import segments
 from hydra_node.protocol.jobs.job_files import pin_inputs
-from hydra_validator.committee.files import read_file
+from hydra_validator.committee.downloads import read_file
 from hydra_validator.scoring import report
 
 _DIRECTORY = b"\x08\x01"  # the UnixFS message of a directory

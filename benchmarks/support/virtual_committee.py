@@ -1,4 +1,4 @@
-"""A job's trainers and committee in virtual time, with the production `Sampling`, `Backlog` and `Certifier`.
+"""A job's trainers and committee in virtual time, with the production `ReplaySampler`, `Backlog` and `Certifier`.
 
 Nothing is computed: a sample takes a fixed time, on one core for each machine. Steps reach validators at once, and a
 transaction takes half of the clock's `accuse_seconds` to be mined and seen.
@@ -16,14 +16,14 @@ from enum import Enum
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs import certification_timing, estimate
 from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead, Restart
-from hydra_validator.audit.backlog import Backlog, Replay, Sampling, StepWork
-from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
+from hydra_validator.audit.backlog import Backlog, Replay, ReplaySampler, StepWork
+from hydra_validator.audit.certifier import Certifier, CheckedPosition, TrainerView
 from hydra_validator.audit.timing import AuditTiming
 
 TICKETS, QUORUM = 18, 12
 TICKS_PER_STEP = 6
 CHEAT = "0"
-_TRAINING = Trainers({}, has_swarm=True)
+_TRAINING = TrainerView({}, has_swarm=True)
 
 
 class Cheating(Enum):
@@ -51,7 +51,7 @@ class Member:
     def start(
         cls, timing: AuditTiming, head: CertifiedHead, tickets: int, secret: bytes, *, is_lazy: bool = False
     ) -> "Member":
-        backlog = Backlog(Sampling(timing.spec, timing.terms, tickets / TICKETS, secret), timing)
+        backlog = Backlog(ReplaySampler(timing.spec, timing.terms, tickets / TICKETS, secret), timing)
         certifier = Certifier(timing, backlog, 0.0)
         certifier.on_head(head, 0.0)
         certifier.on_resumed(CheckedPosition(0, b"", b""))

@@ -26,8 +26,8 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.system.sandbox.process import LimitExceededError
+from hydra_validator.audit.job_resources import JobResources
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.audit.workbench import Workbench
 from tests.attacks.accounts import close_accounts
 from tests.support.training.programs import MemoryFile, classifier_feeds, mlp, trace_program
 from tests.support.validator.audited_job import STAKE, AuditedJob, Seat, audited_job
@@ -131,14 +131,14 @@ async def test_slow_samples_beside_a_lie_burn_no_bond_and_shield_nobody(
 async def test_an_accusation_that_times_out_keeps_its_bond_and_is_made_again(
     world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    replay = Workbench._replay
+    replay = JobResources._replay
 
-    async def too_slow_at_first(bench: Workbench, accused: events.Accused) -> None:
+    async def too_slow_at_first(resources: JobResources, accused: events.Accused) -> None:
         if accused.number == 0:
             raise LimitExceededError("it took too long")
-        await replay(bench, accused)
+        await replay(resources, accused)
 
-    monkeypatch.setattr(Workbench, "_replay", too_slow_at_first)
+    monkeypatch.setattr(JobResources, "_replay", too_slow_at_first)
     async with audited_job(world, {"val": Seat()}, "eve", min_trainers=1) as job, coalition(job, "eve") as eve:
         swarm = await eve.swarm()
         await eve.publish(swarm, [await asyncio.to_thread(swarm.step, {eve.peer("eve"): negated})])

@@ -21,7 +21,7 @@ from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.sandbox.process import call_once
 from hydra_validator.audit import sandboxed as audit
 from hydra_validator.campaign import sandboxed as campaign
-from hydra_validator.committee.workers import Workers
+from hydra_validator.committee.scheduler import SandboxScheduler
 from hydra_validator.scoring.feature_store import PIECE
 from tests.support import escapes
 from tests.support.escapes import Targets
@@ -76,21 +76,21 @@ def test_an_export_holds_no_code(job: RecordedJob, tmp_path: Path, monkeypatch: 
 
 
 async def test_the_sandboxes_of_an_audit(job: RecordedJob, targets: Targets) -> None:
-    bench = job.bench
-    await bench.compute("the model", partial(audit.measure, bench.setting))
-    await bench.follow("the inputs", partial(audit.prepare, bench.setting))
+    resources = job.resources
+    await resources.compute("the model", partial(audit.measure, resources.settings))
+    await resources.follow("the inputs", partial(audit.prepare, resources.settings))
     foreign = job.add(b"another job's data")
-    for run in (bench.compute, bench.follow):
+    for run in (resources.compute, resources.follow):
         assert await run("kernels", partial(escapes.compiled_here)) == []
         assert await run("escapes", partial(escapes.attempt, targets)) == []
         with pytest.raises(StorageError, match="may not read"):
             await run("blocks", partial(escapes.read_block, foreign))
         with pytest.raises(StorageError, match="may not link"):
-            await run("blocks", partial(escapes.keep, f"{bench.tag}/file", foreign))
+            await run("blocks", partial(escapes.keep, f"{resources.tag}/file", foreign))
         with pytest.raises(StorageError, match="may not pin"):
-            await run("blocks", partial(escapes.keep, f"{bench.tag}0/file"))
-        await run("blocks", partial(escapes.keep, f"{bench.tag}/file"))
-        assert tags.discard(bench.services.host.store, f"{bench.tag}/file".__eq__)
+            await run("blocks", partial(escapes.keep, f"{resources.tag}0/file"))
+        await run("blocks", partial(escapes.keep, f"{resources.tag}/file"))
+        assert tags.discard(resources.services.host.store, f"{resources.tag}/file".__eq__)
 
 
 @pytest.mark.parametrize(
@@ -119,14 +119,14 @@ async def test_the_sandbox_of_a_campaign(
         models=models,
     )
     submissions = [campaign.StoredSubmission(1, "ann", job.add(pack(items[60:])), count)]
-    workers = Workers()
-    scoring = campaign.Scoring(workers, 1, policy, job.ipfs, tmp_path / "features")
+    scheduler = SandboxScheduler()
+    scoring = campaign.SandboxedScoring(scheduler, 1, policy, job.ipfs, tmp_path / "features")
     await scoring.count_reference()
-    await scoring.rehearse()
+    await scoring.run_trial()
     confined = await scoring.score(submissions, 0)
 
     grant = scoring.caching_grant
-    assert await workers.run("kernels", partial(escapes.compiled_here), workers.limits(0), grant) == []
-    assert call_once(partial(escapes.attempt, targets), workers.limits(0), grant) == []
+    assert await scheduler.run("kernels", partial(escapes.compiled_here), scheduler.limits(0), grant) == []
+    assert call_once(partial(escapes.attempt, targets), scheduler.limits(0), grant) == []
     monkeypatch.setattr(campaign, "PipedClient", lambda: job.ipfs)
     assert confined == campaign.score(policy, submissions, 0, str(tmp_path / "empty"))

@@ -17,7 +17,7 @@ from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.committee.judge import Services, UnsuitableJobError
-from hydra_validator.watch import Watch
+from hydra_validator.watch import ChainMonitor
 from tests.attacks.accounts import close_accounts
 from tests.support.training.programs import MemoryFile, mlp_program
 from tests.support.validator.audited_job import RATE, STAKE, Seat, audited_job
@@ -102,6 +102,6 @@ HOSTILE_TERMS: dict[str, tuple[dict[str, Any], str]] = {
 async def test_terms_that_would_leave_work_unpaid_are_declined(world: World, name: str) -> None:
     terms, reason = HOSTILE_TERMS[name]
     async with audited_job(world, {}, **terms) as job:
-        judge = TrainingJudge(Services(Watch(job.sponsor, quiet), job.host, quiet), job.job.job_id)
+        judge = TrainingJudge(Services(ChainMonitor(job.sponsor, quiet), job.host, quiet), job.job.job_id)
         with pytest.raises(UnsuitableJobError, match=reason):
             await judge.assess()

@@ -27,7 +27,7 @@ from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.runner.accusations import Judgment, evidence_limit
 from hydra_node.runner.replay import Offense
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.audit.settlement import Holdings, JudgedAccusation
+from hydra_validator.audit.settlement import JudgedAccusation, VoterReport
 from hydra_validator.committee.judge import ProposedResult, VoteInputs
 from tests.attacks.accounts import close_accounts
 from tests.support.validator.audited_job import RATE, STAKE, AuditedJob, Seat, audited_job
@@ -94,10 +94,10 @@ class UpholdsUnseen(FalseResult):
     """Reports that it upholds the first accusation, so that whoever checks its false result needs that file."""
 
     async def _holdings(self, opened: events.VoteOpened) -> bytes:
-        return Holdings(self._segments(), {0: JudgedAccusation(Judgment({self._me: Offense.GRADIENT}))}).encode()
+        return VoterReport(self._segments(), {0: JudgedAccusation(Judgment({self._me: Offense.GRADIENT}))}).encode()
 
     async def _ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
-        without_it = ((inputs.quorum, Holdings(self._segments()).encode()),)
+        without_it = ((inputs.quorum, VoterReport(self._segments()).encode()),)
         return await super()._ballot(replace(inputs, reports=without_it), None)
 
     def _segments(self) -> int:

@@ -19,7 +19,7 @@ from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
-from hydra_validator.committee.votes import schedule
+from hydra_validator.committee.votes import current_schedule
 from tests.support.chain.drand import drand_relay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.faults import HOSTED_FAULTS
@@ -117,6 +117,6 @@ def _phases_of_only_the_departed(history: EventStore, opened: events.VoteOpened,
     """Yield the ends of a vote's phases in which all other members have acted."""
     members = {each.validator for each in history.find(events.Accepted, job_id=opened.job_id)} - {departed}
     if members <= {each.validator for each in history.find(events.Reported, vote_id=opened.vote_id)}:
-        yield schedule(history, opened).report_end
+        yield current_schedule(history, opened).report_end
     if members <= {each.validator for each in history.find(events.BallotCommitted, vote_id=opened.vote_id)}:
-        yield schedule(history, opened).commit_end
+        yield current_schedule(history, opened).commit_end

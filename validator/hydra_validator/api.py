@@ -21,7 +21,7 @@ from hydra_node.system.spelling import api_function
 from hydra_validator import validator
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Opinion, Services
-from hydra_validator.committee.policy import Policy
+from hydra_validator.committee.policy import ValidatorPolicy
 from hydra_validator.events import ResultChecked, ValidatorTopic
 from hydra_validator.validator import Validator
 
@@ -65,13 +65,13 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
     node = WalletNode(session)
     if session.config.announce:
         options.reject_changed("--announce", "no_announce")
-    device = _checked(options.device)
+    device = _checked_device(options.device)
     chain = session.connect(signing=True, daemon=True)
 
     def wei(amount: Amount) -> int | None:
         return None if amount == "" else chain.currency.parse(str(amount))
 
-    policy = Policy(
+    policy = ValidatorPolicy(
         chain.currency,
         wei(options.hourly_fee),
         options.annual_return,
@@ -108,7 +108,7 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     async def check(report: Listener) -> ResultChecked:
         async with WalletNode(client.session).ephemeral(chain) as host:
             await require_reader(host, chain, job)
-            event, opinion = await validator.verify(Services.create(host, chain, report, _checked(device)), job)
+            event, opinion = await validator.verify(Services.create(host, chain, report, _checked_device(device)), job)
         hint = "; peers delete training evidence when appeals end" if opinion is Opinion.UNKNOWN else ""
         checked = ResultChecked(
             f"the result of round {event.round} {opinion.value}{hint}",
@@ -126,7 +126,7 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     return client.session.run(check)
 
 
-def _checked(device: str) -> str:
+def _checked_device(device: str) -> str:
     """Return the name if it is valid. The CPU is tested with the first job, so that an idle validator stays small."""
     if device == "cpu":
         return device

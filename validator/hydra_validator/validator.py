@@ -18,13 +18,13 @@ from hydra_node.protocol.campaigns.arrival_checks import serve_checks
 from hydra_node.protocol.jobs import peer_discovery, registration
 from hydra_node.session.recovery import Recovery
 from hydra_node.system import extras
-from hydra_validator.campaign.checking import CheckLog
+from hydra_validator.campaign.arrival_checks import CheckLog
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
-from hydra_validator.committee.agenda import Agenda
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Judge, Opinion, Services
-from hydra_validator.committee.policy import Policy
+from hydra_validator.committee.pending_jobs import PendingJobs
+from hydra_validator.committee.policy import ValidatorPolicy
 from hydra_validator.committee.votes import proposal_of
 
 MIN_CHECK_SECONDS = 60
@@ -43,7 +43,7 @@ class Validator:
     services: Services
     secrets: SecretStore
     stake: int = 0
-    policy: Policy | None = None
+    policy: ValidatorPolicy | None = None
     agent_class: type[JobAgent] = JobAgent
     announce: bool = True
 
@@ -79,9 +79,9 @@ class Validator:
 
     async def _serve_jobs(self) -> None:
         watch = self.services.watch
-        policy = self.policy or Policy(watch.client.currency)
+        policy = self.policy or ValidatorPolicy(watch.client.currency)
         await watch.until_time(1)
-        agenda = await watch.call(Agenda, self.services, "serve")
+        pending = await watch.call(PendingJobs, self.services, "serve")
         started: set[int] = set()
 
         async def serve(job_id: int) -> None:
@@ -91,7 +91,7 @@ class Validator:
             watch.urgent.discard(job_id)
             if not is_gone(job_id):
                 await self.agent_class(judge_for(self.services, job_id), self.secrets, policy).run()
-            agenda.finish(job_id)
+            pending.finish(job_id)
             started.remove(job_id)
 
         def is_gone(job_id: int) -> bool:
@@ -99,7 +99,7 @@ class Validator:
 
         async with asyncio.TaskGroup() as group:
             while True:
-                for job_id in agenda.due(watch.now):
+                for job_id in pending.due(watch.now):
                     if job_id not in started:
                         started.add(job_id)
                         group.create_task(serve(job_id), name=f"job {job_id}")

@@ -25,7 +25,7 @@ CHAIN_THREADS = 256  # a transaction occupies one until it is mined
 T = TypeVar("T")
 
 
-class Watch:
+class ChainMonitor:
     """The deployment's event history and the chain time, kept current by `run`."""
 
     def __init__(self, client: ChainClient, report: Listener) -> None:

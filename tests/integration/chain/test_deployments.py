@@ -18,7 +18,7 @@ from hydra_node.chain.deployment import InvalidDeploymentError
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign
-from hydra_validator.watch import Watch
+from hydra_validator.watch import ChainMonitor
 from tests.support.chain import drand
 from tests.support.chain.committee import CAMPAIGN, JOB, skip_time
 from tests.support.chain.fault_proxy import FaultProxy, Plan
@@ -167,7 +167,7 @@ def test_a_relay_that_never_finishes_is_passed_over(testnet: ChainClient, monkey
 
 async def test_a_validator_waits_for_a_late_round(testnet: ChainClient) -> None:
     (event,) = testnet.token.transfer(testnet.address, 1).events
-    watch = Watch(testnet, lambda *_: None)
+    watch = ChainMonitor(testnet, lambda *_: None)
     watch.now = beacon.seed_time(testnet, event)
     refusals = [b"too early"]
     with drand.drand_relay(lambda number: refusals.pop() if refusals else drand.true_answer(number)) as late:

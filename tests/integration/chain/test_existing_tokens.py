@@ -27,7 +27,7 @@ from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, 
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.sponsor.jobs.price import parse_reward, quote
 from hydra_node.roles.sponsor.jobs.request import PaymentOptions
-from hydra_validator.committee.policy import Policy
+from hydra_validator.committee.policy import ValidatorPolicy
 from tests.support.chain.committee import skip_time
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked
 from tests.support.validator.scripted_swarm import spec
@@ -80,7 +80,7 @@ def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: Cha
     skip_time(client, 2)
     price = quote_for(client, "5", PaymentOptions())
     assert (price.terms.stake, default_bond(client), price.offer.window) == (10 * USDC, USDC // 5, 300)
-    Policy(client.currency).check_fee(price.offer.validator_fee, 8 * USDC, price.offer.duration, 3600, 10**9)
+    ValidatorPolicy(client.currency).check_fee(price.offer.validator_fee, 8 * USDC, price.offer.duration, 3600, 10**9)
     with pytest.raises(InvalidOptionError, match=r"at least 0\.000001 USDC for each"):
         quote_for(client, "0.04001", PaymentOptions())
 

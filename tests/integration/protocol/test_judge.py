@@ -28,7 +28,7 @@ from hydra_node.protocol.claims import reward_tree, settle_bonds
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.admission import commit_authorization
 from hydra_node.roles.contributor.submit import commitment_of
-from hydra_validator.campaign.checking import CheckLog
+from hydra_validator.campaign.arrival_checks import CheckLog
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs
 from hydra_validator.scoring.report import verify

@@ -17,7 +17,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS
 from hydra_node.protocol.jobs.job_files import pin_result
-from hydra_validator.committee.retention import keep, keep_for_good
+from hydra_validator.committee.retention import pin_for_job, pin_permanently
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 from tests.support.ipfs.datasets import VIEW, entry_of, item_of
@@ -43,7 +43,7 @@ async def test_the_largest_report_is_fetched_and_its_root_alone_pays(hosts: tupl
         about, dict.fromkeys(IDS, report.PayloadRef(bytes(32), "b" * 96)), CampaignScore(entries)
     )
     cid = await asyncio.to_thread(report.save, validator.ipfs, document)
-    await asyncio.to_thread(keep, validator, JOB, cid)
+    await asyncio.to_thread(pin_for_job, validator, JOB, cid)
     assert validator.store.size(cid) < MAX_BLOCK_BYTES - 64 * 1024, "short lists and longer amounts must fit too"
 
     await asyncio.to_thread(pin_result, sponsor.ipfs, cid, "")
@@ -53,7 +53,7 @@ async def test_the_largest_report_is_fetched_and_its_root_alone_pays(hosts: tupl
     scores = await asyncio.to_thread(download_scores, sponsor.ipfs, str(cid))
     assert scores.of(IDS[-1]).amount == about.price
 
-    keep_for_good(validator.store, [cid])
+    pin_permanently(validator.store, [cid])
     tags.discard(validator.store, lambda name: name.startswith("inputs/"))
     assert validator.store.usage().size < MAX_BLOCK_BYTES
     assert RewardTree.from_document(JOB, dag.decode(validator.store.get(cid)), tree.root).total == tree.total

@@ -18,7 +18,7 @@ from hydra_node.protocol.campaigns.budget_queue import expire_overdue, free_item
 from hydra_node.protocol.campaigns.invitations import invitations
 from hydra_node.roles.contributor.submit import Opening, new_opening
 from hydra_validator.campaign.payloads import reveals_of
-from hydra_validator.scoring.pay import Claim, divide
+from hydra_validator.scoring.pay import Claim, divide_budget
 from hydra_validator.scoring.rule import BUCKETS, ORDINARY
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, skip_time
 from tests.support.validator.validators import running_world
@@ -105,14 +105,14 @@ class Play:
             else Claim([ORDINARY] * each.item_count)
             for each in reveals
         ]
-        bought = divide(BUDGET, TERMS.price, claims)
+        bought = divide_budget(BUDGET, TERMS.price, claims)
         assert sum(each.amount for each in bought) <= BUDGET
         for reveal, purchase in zip(reveals, bought, strict=True):
             assert purchase.amount >= self.guaranteed[reveal.id] * TERMS.price
             assert purchase.amount >= (reveal.item_count - len(purchase.unpaid)) * TERMS.price
 
         all_unchecked = [claim._replace(unchecked=range(len(claim.buckets))) for claim in claims]
-        for reveal, purchase in zip(reveals, divide(BUDGET, TERMS.price, all_unchecked), strict=True):
+        for reveal, purchase in zip(reveals, divide_budget(BUDGET, TERMS.price, all_unchecked), strict=True):
             assert purchase.amount >= self.unchecked[reveal.id] * TERMS.price
 
 

@@ -21,10 +21,10 @@ from hydra_node.protocol.jobs.job_files import final_checkpoint
 from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.runner.journal import CHECKPOINT_STEPS, Journal, step_file
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.audit.settlement import Holdings
+from hydra_validator.audit.settlement import VoterReport
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.committee.votes import ABSTENTION, proposal_of
-from hydra_validator.watch import Watch
+from hydra_validator.watch import ChainMonitor
 from tests.support.chain.committee import begin_training, decide, form_committee, make_move
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.sandbox import sabotage
@@ -133,7 +133,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
             await job.settled(1)
             await trainers.train(swarm, 4)
             proposed = await job.event(ResultProposed, round=2)
-        proposal, watch = proposal_of(job.sponsor.history, proposed), Watch(job.sponsor, quiet)
+        proposal, watch = proposal_of(job.sponsor.history, proposed), ChainMonitor(job.sponsor, quiet)
         async with Host.start(world.folder / "juror", bootstrap=[str(job.host.address)]) as host:
             store: Any = FlakyStore(host.ipfs)
             judge = TrainingJudge(Services(watch, replace(host, ipfs=store), quiet), job.job.job_id)
@@ -152,7 +152,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
             another_vote = await judge.ballot(replace(proposal.inputs, vote_id=99), None)
             assert another_vote.result == ballot.result and another_vote.witness != ballot.witness
 
-            blind = replace(proposal.inputs, reports=((proposal.inputs.quorum, Holdings().encode()),))
+            blind = replace(proposal.inputs, reports=((proposal.inputs.quorum, VoterReport().encode()),))
             censored = ProposedResult(blind, (await judge.ballot(blind, None)).result, job.sponsor.address.lower())
             ballot = await judge.ballot(proposal.inputs, censored)
             document = await asyncio.to_thread(settlements.fetch, host.ipfs, job.job.job_id, ballot.result)
@@ -179,7 +179,7 @@ async def test_work_is_paid_and_cheats_are_slashed_after_the_committee_and_the_j
 
 
 def judge_of(job: AuditedJob) -> TrainingJudge:
-    return TrainingJudge(Services(Watch(job.sponsor, quiet), job.host, quiet), job.job.job_id)
+    return TrainingJudge(Services(ChainMonitor(job.sponsor, quiet), job.host, quiet), job.job.job_id)
 
 
 async def test_a_job_with_an_invalid_sample_is_declined(world: World) -> None:

@@ -35,8 +35,8 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, Services, VoteInputs
-from hydra_validator.committee.policy import Policy
-from hydra_validator.watch import Watch
+from hydra_validator.committee.policy import ValidatorPolicy
+from hydra_validator.watch import ChainMonitor
 from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.validator.bad_voters import Lazy
 from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, eventually, running_world
@@ -126,14 +126,14 @@ class Scenario:
             if event.kind == "checked":
                 self.opinions.append(event.details["check"])
 
-        watch, secrets = Watch(client, report), SecretStore(self.world.folder / client.address)
+        watch, secrets = ChainMonitor(client, report), SecretStore(self.world.folder / client.address)
         folder = self.world.folder / "hosts" / client.address
         host: Any = SimpleNamespace(directory=folder, store=BlockStore(folder / "store"))
         services = Services(watch, host, report)
         async with asyncio.TaskGroup() as group:
             polling = group.create_task(watch.run())
             await watch.next_update()
-            agent = kind(judge(services, self.job), secrets, Policy(HYDRA_TOKEN, **policy))
+            agent = kind(judge(services, self.job), secrets, ValidatorPolicy(HYDRA_TOKEN, **policy))
             running = group.create_task(agent.run())
             yield
             running.cancel()

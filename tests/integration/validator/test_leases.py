@@ -15,7 +15,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.p2p.tasks import in_background, race
 from hydra_validator.committee import funds
 from hydra_validator.committee.judge import Services
-from hydra_validator.watch import Watch
+from hydra_validator.watch import ChainMonitor
 from tests.support.chain.committee import skip_time
 from tests.support.validator.validators import HYDRA, World, eventually, quiet, running_world
 
@@ -29,7 +29,7 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 async def maintain(client: ChainClient) -> None:
-    watch = Watch(client, quiet)
+    watch = ChainMonitor(client, quiet)
     await race(watch.run(), funds.maintain_weights(Services(watch, cast(Any, None), quiet)))
 
 

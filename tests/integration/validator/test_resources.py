@@ -12,7 +12,7 @@ from hydra_node.compute.engine.profiler import state_bytes
 from hydra_node.p2p.host import Host
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee import funds, resources
+from hydra_validator.committee import funds, machine
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import open_campaign
@@ -49,7 +49,7 @@ async def test_a_small_machine_does_not_stake_but_keeps_serving_existing_stake(w
     async with Host.start(world.folder / "host") as host:
         host.store.read_quota = lambda: 10**9
         services = Services.create(host, client, lambda event: logged.append(event.kind))
-        with pytest.raises(resources.MachineTooSmallError):
+        with pytest.raises(machine.MachineTooSmallError):
             funds.top_up(services, 300 * HYDRA)
         assert client.stakes.stake_of(Role.VALIDATOR, client.address) == 0
         actions.stake(client, Role.VALIDATOR, 300 * HYDRA)

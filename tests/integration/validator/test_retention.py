@@ -20,7 +20,7 @@ from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import retention
 from hydra_validator.committee.judge import Services, UnsuitableJobError
-from hydra_validator.committee.policy import Policy
+from hydra_validator.committee.policy import ValidatorPolicy
 from tests.support.chain.committee import decide, form_committee, make_move, skip_time
 from tests.support.validator.audited_job import AuditedJob, audited_job
 from tests.support.validator.campaigns import open_campaign
@@ -127,6 +127,6 @@ async def test_jobs_that_fit_only_one_at_a_time_are_not_both_accepted(world: Wor
 
 
 def test_the_fee_must_pay_for_storage_until_the_data_expires() -> None:
-    Policy(HYDRA_TOKEN).check_fee(21 * HYDRA, 0, 3600, stored=10**12)
+    ValidatorPolicy(HYDRA_TOKEN).check_fee(21 * HYDRA, 0, 3600, stored=10**12)
     with pytest.raises(UnsuitableJobError, match="raise the `validator-fee`"):
-        Policy(HYDRA_TOKEN).check_fee(19 * HYDRA, 0, 3600, stored=10**12)
+        ValidatorPolicy(HYDRA_TOKEN).check_fee(19 * HYDRA, 0, 3600, stored=10**12)

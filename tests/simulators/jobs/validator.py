@@ -8,8 +8,8 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs.certified_head import CertifiedHead
-from hydra_validator.audit.backlog import Backlog, Sampling
-from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
+from hydra_validator.audit.backlog import Backlog, ReplaySampler
+from hydra_validator.audit.certifier import Certifier, CheckedPosition, TrainerView
 from hydra_validator.audit.replayer import work_of
 from tests.simulators.jobs.arithmetic import VERIFIER, State, is_signed_for, replay, step_record
 from tests.simulators.jobs.chain import Accusation, Move, swarm_id
@@ -27,7 +27,7 @@ class Validator(Node):
         super().__init__(world, name, journal)
         schedule = world.schedule
         secret = f"{schedule.seed} {name}".encode()
-        sampling = Sampling(schedule.timing.spec, schedule.terms, 1 / len(schedule.validators), secret)
+        sampling = ReplaySampler(schedule.timing.spec, schedule.terms, 1 / len(schedule.validators), secret)
         self._backlog = Backlog(sampling, schedule.timing)
         for _, entry in journal.drawn.values():
             self._backlog.add(sampling.draw(work_of(step_record(entry))))
@@ -68,7 +68,7 @@ class Validator(Node):
         has_swarm = any(claim.is_training or claim.steps > checked for claim in current)
         self.online = frozenset(claims)
         self.certifier.is_closing = world.now >= world.schedule.stop_at
-        self.certifier.on_trainers(Trainers(active, self.online, has_swarm), world.now)
+        self.certifier.on_trainers(TrainerView(active, self.online, has_swarm), world.now)
 
     # following
 

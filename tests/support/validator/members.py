@@ -5,7 +5,7 @@ from typing import Any
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.protocol.jobs.certification_timing import CommitteeTiming
-from hydra_validator.audit.backlog import Backlog, Sampling
+from hydra_validator.audit.backlog import Backlog, ReplaySampler
 from hydra_validator.audit.certifier import Certifier
 from hydra_validator.audit.timing import AuditTiming
 from tests.support.training.digits import digits_spec
@@ -23,7 +23,7 @@ def timing_of(audit_rate: float = 0.05, stake: int = 10**6, **changes: Any) -> A
 
 
 def backlog_of(timing: AuditTiming, secret: bytes = b"secret") -> Backlog:
-    return Backlog(Sampling(timing.spec, timing.terms, 1.0, secret), timing)
+    return Backlog(ReplaySampler(timing.spec, timing.terms, 1.0, secret), timing)
 
 
 def certifier_of(now: float = 0.0, **changes: Any) -> Certifier:

@@ -24,11 +24,11 @@ from hydra_node.protocol.jobs.registration import sign_binding
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment
 from hydra_node.runner import accusations
 from hydra_validator.audit import settlement
+from hydra_validator.audit.job_resources import JobResources
 from hydra_validator.audit.rounds import TrainingRound
-from hydra_validator.audit.settlement import Holdings, Reports
-from hydra_validator.audit.workbench import Workbench
+from hydra_validator.audit.settlement import VoteReports, VoterReport
 from hydra_validator.committee.judge import VoteInputs
-from hydra_validator.committee.workers import Workers
+from hydra_validator.committee.scheduler import SandboxScheduler
 from tests.support.events import FakeHistory
 from tests.support.ipfs.server import serving
 from tests.support.training.programs import publish, spec_of
@@ -39,7 +39,7 @@ CHAIN_ID, REGISTRY = 1337, "0x" + "11" * 20
 
 
 class RecordedJob:
-    """The job `program()`, as seen by a validator whose `bench` has all files in `ipfs`, and no peers."""
+    """The job `program()`, as seen by a validator whose `resources` has all files in `ipfs`, and no peers."""
 
     def __init__(self, folder: Path, ipfs: IpfsClient, store: BlockStore, api: str) -> None:
         self.ipfs = ipfs
@@ -49,7 +49,7 @@ class RecordedJob:
         self.client.training.address = REGISTRY
         self.client.rpc.chain_id = CHAIN_ID
         self.client.rpc.w3.eth.get_block.return_value = {"hash": bytes(32)}
-        services = MagicMock(workers=Workers(), device="cpu")
+        services = MagicMock(scheduler=SandboxScheduler(), device="cpu")
         services.watch.configure_mock(client=self.client, find=self.history.find, now=0)
         services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
         services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api, fetch=AsyncMock())
@@ -58,12 +58,12 @@ class RecordedJob:
             JOB_ID, spec_of(published), published, TrainingTerms(RATE, 1000, 8, 2, seats=64), DATA, DATA.head(0)
         )
         self.model = FlatModel.of(self.job.program)
-        self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
+        self.resources = JobResources(services, JOB_ID, self.job.spec, self.job.terms, window=60)
         self.launch = self.step = 0
 
-    def new_bench(self) -> Workbench:
-        """Return the validator's bench after a restart, which has forgotten every judgment."""
-        return Workbench(self.bench.services, JOB_ID, self.job.spec, self.job.terms, window=60)
+    def new_resources(self) -> JobResources:
+        """Return the validator's resources after a restart, which has forgotten every judgment."""
+        return JobResources(self.resources.services, JOB_ID, self.job.spec, self.job.terms, window=60)
 
     def join(self, key: Identity) -> None:
         wallet = wallet_of(key.peer_id)
@@ -89,7 +89,7 @@ class RecordedJob:
         cid = cid or self.add(encode_segment([step.signed for step in steps]))
         certificate = Certificate(self.step, record.digest(steps[-1].record), swarm.state.digest(), cid)
         self._emit(events.Certified, launch=self.launch, certificate=certificate, signers=1, link=b"")
-        self.bench.journal.add_state(swarm.state)
+        self.resources.journal.add_state(swarm.state)
 
     def add(self, data: bytes) -> str:
         return str(self.ipfs.add(data))
@@ -108,12 +108,12 @@ class RecordedJob:
     async def open_round(self, *, closing: bool = True) -> TrainingRound:
         number = len(self.history.find(events.RoundOpened)) + 1
         return await TrainingRound.load(
-            self.bench, self._emit(events.RoundOpened, round=number, closing=closing, opener="")
+            self.resources, self._emit(events.RoundOpened, round=number, closing=closing, opener="")
         )
 
     async def result(self, round_: TrainingRound, vote: VoteInputs | None = None) -> Result:
         """Compute a round's result, and store its document. By default, nobody has reported anything missing."""
-        reports = Reports(vote or vote_of(round_))
+        reports = VoteReports(vote or vote_of(round_))
         inputs = await round_.inputs(reports, trusting=reports)
         result, block = settlement.settle(inputs, settlement.rewards(inputs))
         self.ipfs.put_block(Cid.parse(result.evidence_cid), block)
@@ -136,7 +136,7 @@ def _write_samples(ipfs: IpfsClient) -> str:
     return str(sharded.write(ipfs, columns, rows, license_name="CC0-1.0"))
 
 
-def vote_of(round_: TrainingRound, *reports: tuple[int, Holdings], by_jury: bool = False) -> VoteInputs:
+def vote_of(round_: TrainingRound, *reports: tuple[int, VoterReport], by_jury: bool = False) -> VoteInputs:
     """Return a vote in which voters of some weights have reported their holdings."""
     return VoteInputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), by_jury)
 
@@ -149,5 +149,5 @@ def recorded_job(folder: Path) -> Iterator[RecordedJob]:
         job = RecordedJob(folder, ipfs, store, server.api)
         for key in MEMBERS:
             job.join(key)
-        with contextlib.closing(job.bench):
+        with contextlib.closing(job.resources):
             yield job

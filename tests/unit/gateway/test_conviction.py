@@ -19,7 +19,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol import settlements
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_validator.audit import judge
-from hydra_validator.audit.workbench import accusation_tag
+from hydra_validator.audit.job_resources import accusation_tag
 from tests.support.events import FakeHistory
 
 JOB, NEXT_JOB, TERMS = 1, 2, WageTerms(rate=10, commission=1000)

@@ -17,8 +17,8 @@ def test_documents_share_pins_and_survive_garbage_collection(tmp_path: Path, mon
     documents = {Cid.of(Multicodec.DAG_CBOR, block): block for block in blocks}
     store.put_all(documents)
     for document in documents:
-        retention.keep_for_good(store, [document])
-    retention.keep_for_good(store, [document])  # as after a crash
+        retention.pin_permanently(store, [document])
+    retention.pin_permanently(store, [document])  # as after a crash
 
     store.gc()
     assert len(store.pins()) == 3

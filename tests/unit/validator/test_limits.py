@@ -17,7 +17,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job_files import pin
 from hydra_node.protocol.jobs.segments import store_evidence
-from hydra_validator.committee.files import read_file
+from hydra_validator.committee.downloads import read_file
 from tests.support.ipfs.files import import_with_wrapped_leaves
 from tests.support.ipfs.server import serving
 

@@ -10,12 +10,12 @@ from hydra_node.chain.bindings.events import BallotRevealed, PayoutSuspended, Vo
 from hydra_node.errors import HydraError
 from hydra_validator.committee import funds
 from hydra_validator.committee.judge import Opinion, UnsuitableJobError
-from hydra_validator.committee.policy import Policy
+from hydra_validator.committee.policy import ValidatorPolicy
 from tests.support.events import FakeHistory, make_event
 
 
 def test_a_validator_waits_only_for_stake_that_other_jobs_can_release() -> None:
-    check = partial(Policy(HYDRA_TOKEN).check_stake, bond=0, active=100, allocated=40)
+    check = partial(ValidatorPolicy(HYDRA_TOKEN).check_stake, bond=0, active=100, allocated=40)
     check(60)
     with pytest.raises(HydraError, match="other jobs hold") as waiting:
         check(100)
@@ -25,12 +25,14 @@ def test_a_validator_waits_only_for_stake_that_other_jobs_can_release() -> None:
 
 
 def test_only_the_default_budget_stretches_and_only_for_a_result_that_may_be_false() -> None:
-    default = Policy(HYDRA_TOKEN)
+    default = ValidatorPolicy(HYDRA_TOKEN)
     for opinion in (Opinion.FALSE, Opinion.WITHHELD, Opinion.TIMED_OUT):
         assert default.affords_appeal(opinion, fee=1000, stake=100, spent=50)
     assert not default.affords_appeal(Opinion.FALSE, fee=1, stake=100, spent=51)
     assert not default.affords_appeal(Opinion.CENSORED, fee=1, stake=100, spent=50)
-    assert not Policy(HYDRA_TOKEN, appeal_budget=999).affords_appeal(Opinion.FALSE, fee=1000, stake=100, spent=0)
+    assert not ValidatorPolicy(HYDRA_TOKEN, appeal_budget=999).affords_appeal(
+        Opinion.FALSE, fee=1000, stake=100, spent=0
+    )
 
 
 def test_a_suspended_payout_is_finished_before_the_fees_are_collected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -48,7 +50,7 @@ def test_a_suspended_payout_is_finished_before_the_fees_are_collected(monkeypatc
 
 @pytest.mark.parametrize(("setting", "limit"), [(None, 100), (7, 7), (300, 300)])
 def test_a_bond_above_the_validators_limit_is_refused(setting: int | None, limit: int) -> None:
-    policy = Policy(HYDRA_TOKEN, max_bond=setting)
+    policy = ValidatorPolicy(HYDRA_TOKEN, max_bond=setting)
     policy.check_stake(0, limit, active=400, allocated=0)
     with pytest.raises(UnsuitableJobError, match="--max-bond"):
         policy.check_stake(0, limit + 1, active=400, allocated=0)

@@ -11,7 +11,7 @@ stake of hours and steps of minutes, honest trainers do not reach the limit.
 Many identities could each stay below it, and together outrun a member until its backlog is full. So certificates also
 never run further ahead of the expected replays than a part of a backlog.
 
-`Sampling` draws the replays from the signed record and the member's secret. It serves two purposes. For *deterrence*,
+`ReplaySampler` draws replays from the signed record and the member's secret, for two purposes. For *deterrence*,
 each contribution is drawn with a probability that follows its pay, and one honest member suffices. For *coverage*,
 whole steps with their sums are drawn, and the members share that work.
 
@@ -54,7 +54,7 @@ class Replay(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Sampling:
+class ReplaySampler:
     """One member's draws in one job.
 
     Attributes:
@@ -137,7 +137,7 @@ class Backlog:
         is_best_effort: Whether a drawn step can lose its place to a later one, until its replay begins.
     """
 
-    def __init__(self, sampling: Sampling, timing: AuditTiming) -> None:
+    def __init__(self, sampling: ReplaySampler, timing: AuditTiming) -> None:
         self.sampling = sampling
         self.replays: list[Replay] = []
         self.is_judging = False

@@ -32,7 +32,7 @@ class CheckedPosition(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Trainers:
+class TrainerView:
     """What a member sees of the trainers, by wallet.
 
     Attributes:
@@ -75,7 +75,7 @@ class Certifier:
         self._segment_steps = timing.segment_steps
         self._checked: dict[int, CheckedPosition] = {}
         self._convicted: set[str] = set()
-        self.trainers = Trainers({})
+        self.trainers = TrainerView({})
         self._target: int | None = None
         self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = self._observed_at = now
         self._seat_free_at = now
@@ -105,7 +105,7 @@ class Certifier:
         self._target = None
         self._moved_at = now
 
-    def on_trainers(self, trainers: Trainers, now: float) -> None:
+    def on_trainers(self, trainers: TrainerView, now: float) -> None:
         """Note what the trainers say about themselves. Call this regularly, since it also lets time pass."""
         self._backlog.on_time(now, is_closing=self.is_closing)
         if self._is_behind:  # the trainers may be waiting for this member, so their clocks stand still

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from collections import Counter
 from dataclasses import replace
 from functools import partial
 
@@ -28,15 +27,15 @@ from hydra_node.system import filesystem
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_node.system.terminal import pluralize
 from hydra_node.system.threads import ShrinkingPool
-from hydra_validator.audit import sandboxed, settlement, workbench
-from hydra_validator.audit.backlog import Sampling
+from hydra_validator.audit import job_resources, sandboxed, settlement
+from hydra_validator.audit.backlog import ReplaySampler
+from hydra_validator.audit.job_resources import JobResources, accusation_tag, journal_of
 from hydra_validator.audit.member import CommitteeMember
 from hydra_validator.audit.rounds import STATE_SHARE, TrainingRound
-from hydra_validator.audit.settlement import Reports, RoundInputs
+from hydra_validator.audit.settlement import RoundInputs, VoteReports
 from hydra_validator.audit.timing import AuditTiming
-from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_of
 from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs
-from hydra_validator.committee.retention import keep
+from hydra_validator.committee.retention import pin_for_job
 from hydra_validator.events import ValidatorTopic
 
 KEPT_CONVICTIONS = 8  # of one job, since a sponsor who sets a tiny stake could otherwise fill the disk with them
@@ -48,7 +47,7 @@ class TrainingJudge(Judge):
     def __init__(self, services: Services, job_id: int) -> None:
         super().__init__(services, job_id)
         self._clock = certification_timing.committee_timing(self._client.deployment.chain_id)
-        self._bench: Workbench | None = None
+        self._resources: JobResources | None = None
         self._report = partial(services.report_job, job_id)
         self._round: TrainingRound | None = None
         self._samples_per_s = 0.0
@@ -64,34 +63,35 @@ class TrainingJudge(Judge):
                 await self._clean_up_round(settled[-1])
                 rounds = len(settled)
             await self._watch.next_update()
-        if self._bench is not None:
-            self._bench.close()
-        self._bench = self._round = self._member = None
+        if self._resources is not None:
+            self._resources.close()
+        self._resources = self._round = self._member = None
         await self._release_bonds()
         await asyncio.to_thread(self._delete_all)
 
     async def assess(self) -> float:
-        bench = await self._load()
+        resources = await self._load()
         if self.job.started_at:
             return 0.0  # a juror needs the model only for accusations
-        self._samples_per_s = await workbench.assess(bench, self._loading)
+        self._samples_per_s = await job_resources.assess(resources, self._loading)
         # The stored blocks count, since a manifest can understate its size.
-        inputs = [Cid.parse(cid) for cid in (bench.spec.dataset, bench.spec.program)]
+        inputs = [Cid.parse(cid) for cid in (resources.spec.dataset, resources.spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
-        self.pending_bytes = validator_disk_bytes(bench.spec, 0)
-        self.retained_bytes = sum(sizes) + 4 * bench.spec.parameters
+        self.pending_bytes = validator_disk_bytes(resources.spec, 0)
+        self.retained_bytes = sum(sizes) + 4 * resources.spec.parameters
         self.spare_stake = await self._watch.call(self._client.training.bond_of, self.job_id)
-        return audit_seconds(bench.spec, bench.terms, self._samples_per_s, self._tickets_share())
+        return audit_seconds(resources.spec, resources.terms, self._samples_per_s, self._tickets_share())
 
     async def follow(self) -> None:
-        bench = await self._load()
+        resources = await self._load()
         if not self._samples_per_s:  # another process has accepted the job
-            self._samples_per_s = await bench.compute("the model", partial(sandboxed.measure, bench.setting))
-        timing = AuditTiming(bench.spec, bench.terms, self._clock, self.job.duration, bench.window, self._samples_per_s)
+            self._samples_per_s = await resources.compute("the model", partial(sandboxed.measure, resources.settings))
+        spec, terms = resources.spec, resources.terms
+        timing = AuditTiming(spec, terms, self._clock, self.job.duration, self.job.window, self._samples_per_s)
         # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.
-        secret = self.services.host.identity.sign(bench.protocol.encode(), domain="audit-sampling")
-        self._member = CommitteeMember(bench, Sampling(bench.spec, bench.terms, self._tickets_share(), secret), timing)
-        await race(self._member.run(), self._keep_segments(bench))
+        secret = self.services.host.identity.sign(resources.protocol.encode(), domain="audit-sampling")
+        self._member = CommitteeMember(resources, ReplaySampler(spec, terms, self._tickets_share(), secret), timing)
+        await race(self._member.run(), self._keep_segments(resources))
 
     def has_finished(self) -> bool:
         return self._member is not None and self._member.has_finished
@@ -101,13 +101,13 @@ class TrainingJudge(Judge):
         draws = self._find(events.CommitteeDrawn)
         return draws[-1].holders.count(self._client.address) / len(draws[-1].holders) if draws else 1.0
 
-    async def _keep_segments(self, bench: Workbench) -> None:
+    async def _keep_segments(self, resources: JobResources) -> None:
         """Keep every certified segment, including those that this member did not sign."""
         kept = 0
         while True:
             with contextlib.suppress(ContentNotFoundError):  # it is tried again, and a round reports its absence
                 for certification in certified_head_of(self._history, self.job_id).certifications[kept:]:
-                    await bench.segment(certification)
+                    await resources.segment(certification)
                     kept += 1
             await self._watch.next_update()
 
@@ -125,7 +125,7 @@ class TrainingJudge(Judge):
 
     async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         round_ = await self._round_of(inputs.opened)
-        reports = Reports(inputs)
+        reports = VoteReports(inputs)
         own = await round_.inputs(reports, trusting=reports)
         if contested is None:
             ruling = settlement.Ruling(settlement.rewards(own))
@@ -135,9 +135,9 @@ class TrainingJudge(Judge):
         return Ballot(result, await self._witness(round_, inputs), ruling.is_fault)
 
     async def _rule_on_appeal(
-        self, round_: TrainingRound, jury: Reports, own: RoundInputs, contested: ProposedResult
+        self, round_: TrainingRound, jury: VoteReports, own: RoundInputs, contested: ProposedResult
     ) -> settlement.Ruling:
-        committee = Reports(contested.inputs)
+        committee = VoteReports(contested.inputs)
         fee = self.job.validator_fee
         if round_.can_recompute(committee, jury):
             return settlement.rule_on_appeal(own, await round_.inputs(committee, trusting=jury), contested, fee)
@@ -154,7 +154,7 @@ class TrainingJudge(Judge):
 
     async def _check(self, proposal: ProposedResult) -> Opinion:
         round_ = await self._round_of(proposal.inputs.opened)
-        reports = Reports(proposal.inputs)
+        reports = VoteReports(proposal.inputs)
         by_jury = proposal.challenger and not self._watch.find(events.ResultProposed, vote_id=proposal.inputs.vote_id)
         try:
             # The pay comes first, so that a false one is appealed even by a validator that cannot run the model.
@@ -185,18 +185,18 @@ class TrainingJudge(Judge):
 
     async def _check_ceilings(self) -> None:
         """Raise JobTooLargeError if only a captured committee could have accepted the job, so that nobody checks it."""
-        bench = await self._load()
-        size = await bench.transfer(lambda: input_bytes(self.services.host.ipfs, bench.spec))
-        await bench.transfer(lambda: check_ceilings(self._client.ceilings, bench.spec, size))
+        resources = await self._load()
+        size = await resources.transfer(lambda: input_bytes(self.services.host.ipfs, resources.spec))
+        await resources.transfer(lambda: check_ceilings(self._client.ceilings, resources.spec, size))
 
-    async def _check_without_model(self, round_: TrainingRound, vote: Reports, result: Result) -> Opinion:
+    async def _check_without_model(self, round_: TrainingRound, vote: VoteReports, result: Result) -> Opinion:
         """Check the penalties and the document of a result that hears no accusation, but believe its model.
 
         A true root is not enough. Trainers claim with the document, and the next round continues from it.
         """
-        bench = await self._load()
+        resources = await self._load()
         try:
-            document = await bench.transfer(lambda: settlements.fetch(self.services.host.ipfs, self.job_id, result))
+            document = await resources.transfer(lambda: settlements.fetch(self.services.host.ipfs, self.job_id, result))
         except ContentNotFoundError:
             return Opinion.WITHHELD
         except settlements.InvalidSettlementError:
@@ -208,24 +208,24 @@ class TrainingJudge(Judge):
 
     async def _omits_available(self, round_: TrainingRound, vote: VoteInputs) -> bool:
         """Return whether the segments that a vote excluded can be fetched and are worth more than an appeal."""
-        bench = await self._load()
-        omitted = Counter[str]()
-        first = round_.previous.segments + Reports(vote).segments(len(round_.certifications))
+        rate = (await self._load()).terms.rate_per_sample
+        omitted = 0
+        first = round_.previous.segments + VoteReports(vote).segments(len(round_.certifications))
         with contextlib.suppress(ContentNotFoundError):
             for index in range(first, len(round_.head.certifications)):
                 segment = await round_.segment(index)
                 if segment is None:
                     break
-                omitted.update(segment.samples)
-        return omitted.total() * bench.terms.rate_per_sample > 2 * self.job.validator_fee
+                omitted += sum(segment.samples.values())
+        return omitted * rate > 2 * self.job.validator_fee
 
     async def _witness(self, round_: TrainingRound, vote: VoteInputs) -> int:
         """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
-        if not Reports(vote).has_state():
+        if not VoteReports(vote).has_state():
             return 0
-        bench = await self._load()
         try:
-            async with asyncio.timeout(STATE_SHARE * bench.window):  # a peer may send the state as slowly as it likes
+            # A peer may send the state as slowly as it likes.
+            async with asyncio.timeout(STATE_SHARE * (await self._load()).window):
                 trace = await round_.trace()
         except (HydraError, OSError) as error:  # OSError covers the timeout and a full disk
             reason = str(error) or "timed out"
@@ -234,26 +234,26 @@ class TrainingJudge(Judge):
         return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 
     async def _publish(self, inputs: RoundInputs, pay: dict[str, int]) -> Result:
-        bench = await self._load()
+        resources = await self._load()
         result, block = settlement.settle(inputs, pay)
         host = self.services.host
         cid = Cid.parse(result.evidence_cid)
-        await bench.transfer(lambda: keep(host, self.job_id, host.ipfs.put_block(cid, block)))
+        await resources.transfer(lambda: pin_for_job(host, self.job_id, host.ipfs.put_block(cid, block)))
         steps = inputs.previous.steps + sum(len(segment.metrics) for segment in inputs.segments)
         text = f"{pluralize(steps, 'certified step')}, {pluralize(len(inputs.judgments), 'accusation')}"
         self._report(Notice(text, ValidatorTopic.AUDITED, details={"steps": steps}))
         return result
 
-    async def _load(self) -> Workbench:
-        def load() -> Workbench:
-            spec = workbench.checked_spec(self.services, self.job_id)
+    async def _load(self) -> JobResources:
+        def load() -> JobResources:
+            spec = job_resources.checked_spec(self.services, self.job_id)
             terms = training_terms(self._history, self.job_id)
-            return Workbench(self.services, self.job_id, spec, terms, self.job.window)
+            return JobResources(self.services, self.job_id, spec, terms, self.job.window)
 
-        if self._bench is None:
+        if self._resources is None:
             loaded = await asyncio.get_running_loop().run_in_executor(self._loading, load)
-            self._bench = self._bench or loaded
-        return self._bench
+            self._resources = self._resources or loaded
+        return self._resources
 
     async def _round_of(self, opened: events.RoundOpened) -> TrainingRound:
         if self._round is None or self._round.opened != opened:

@@ -38,14 +38,14 @@ from hydra_node.runner.journal import (
 )
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
-from hydra_validator.audit.backlog import Backlog, Sampling
-from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
-from hydra_validator.audit.moves import HeadMover
+from hydra_validator.audit.backlog import Backlog, ReplaySampler
+from hydra_validator.audit.certifier import Certifier, CheckedPosition, TrainerView
+from hydra_validator.audit.job_resources import JobResources
+from hydra_validator.audit.moves import MoveProposer
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
-from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
+from hydra_validator.audit.sandboxed import AppliedStep, FollowerLostError, OfferedStep, Refutation
 from hydra_validator.audit.seating import Lottery, SeatAllocator, SeatView, applicants_to_poll
 from hydra_validator.audit.timing import AuditTiming
-from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import ValidatorTopic
 
 
@@ -56,10 +56,10 @@ class MissedSteps:
         step: The number of certified steps from which it has drawn. The journal must keep the state there in reach.
     """
 
-    def __init__(self, bench: Workbench, backlog: Backlog, replayer: Replayer, head: CertifiedHead) -> None:
+    def __init__(self, resources: JobResources, backlog: Backlog, replayer: Replayer, head: CertifiedHead) -> None:
         self.step = head.step
         self._state = head.state
-        self._bench = bench
+        self._resources = resources
         self._backlog = backlog
         self._replayer = replayer
         self._followed: dict[int, bytes] = {}  # the digest of each later record, by the number of steps up to it
@@ -76,48 +76,49 @@ class MissedSteps:
 
     async def draw_up_to(self, head: CertifiedHead) -> None:
         """Fetch and draw from the missed steps, as far as anybody still has them."""
-        bench = self._bench
+        resources = self._resources
         self.on_head(head)
         missed = self._later(head)
         try:
             # At a rate of 1, the signers have replayed them.
             if missed and 0 < self._backlog.sampling.spec.audit_rate < 1:
-                await bench.follow("the state", partial(sandboxed.rewind, bench.setting, self.step, self._state))
+                call = partial(sandboxed.rewind, resources.settings, self.step, self._state)
+                await resources.follow("the state", call)
                 for certification in missed:
                     await self._draw_from_segment(certification)
         except HydraError as error:
-            bench.report(Notice(f"could not sample all of the steps {self.step:,} to {head.step - 1:,}: {error}"))
+            resources.report(Notice(f"could not sample all of the steps {self.step:,} to {head.step - 1:,}: {error}"))
         self._move_to(head.step, head.state)
 
     async def _draw_from_segment(self, certification: Certification) -> None:
-        bench = self._bench
-        client = bench.services.watch.client
-        swarm = swarm_id(client, bench.job_id, certification.launch)
-        trainers = enrollment_of(client, bench.job_id).wallets
-        for step in await bench.segment(certification) or ():
+        resources = self._resources
+        client = resources.services.watch.client
+        swarm = swarm_id(client, resources.job_id, certification.launch)
+        trainers = enrollment_of(client, resources.job_id).wallets
+        for step in await resources.segment(certification) or ():
             # Accusing an unsigned step, which a captured committee could certify, would cost this member its bond.
-            await asyncio.to_thread(check_signed, step, {swarm}, trainers, bench.spec.parameters)
+            await asyncio.to_thread(check_signed, step, {swarm}, trainers, resources.spec.parameters)
             await self._draw_from(step)
 
     async def _draw_from(self, step: SignedStep) -> None:
-        bench = self._bench
+        resources = self._resources
         work = work_of(step.record)
         while self._backlog.is_full:
-            await bench.services.watch.next_update()
+            await resources.services.watch.next_update()
         is_new = self._followed.get(work.step + 1) != work.record
         replays = self._replayer.draw(work) if is_new else []
         save_as = str(self._replayer.file_of(work.record)) if replays else ""
 
         async def fetch(peer: str) -> Entry:
-            data = await bench.sources.read(peer, step_file(work.step), step_limit(bench.spec))
+            data = await resources.sources.read(peer, step_file(work.step), step_limit(resources.spec))
             return await asyncio.to_thread(parse_entry, data)
 
-        offers = bench.sources.step_offers(lambda status: status.steps > work.step, fetch)
+        offers = resources.sources.step_offers(lambda status: status.steps > work.step, fetch)
         async with contextlib.aclosing(offers):
             async for entry in offers:
                 with contextlib.suppress(InvalidStepError):  # another source may have the certified one
-                    call = partial(sandboxed.apply_certified, bench.setting, step, entry, save_as)
-                    await bench.follow(f"the certified step {work.step}", call)
+                    call = partial(sandboxed.apply_certified, resources.settings, step, entry, save_as)
+                    await resources.follow(f"the certified step {work.step}", call)
                     self._replayer.add(replays)
                     return
         raise UnavailableError(f"no peer has step {work.step:,} any more")
@@ -153,20 +154,21 @@ class _Position:
 class CommitteeMember:
     """Moves a job's head together with the other members. Everything that it needs after a crash is on its disk."""
 
-    def __init__(self, bench: Workbench, sampling: Sampling, timing: AuditTiming) -> None:
-        self._bench = bench
-        self._job_id = bench.job_id
-        self._report = bench.report
-        self._sources = bench.sources
-        self._watch = bench.services.watch
+    def __init__(self, resources: JobResources, sampling: ReplaySampler, timing: AuditTiming) -> None:
+        self._resources = resources
+        self._job_id = resources.job_id
+        self._report = resources.report
+        self._sources = resources.sources
+        self._watch = resources.services.watch
         self._client = self._watch.client
         self._history = self._client.history
+        self._head = partial(certified_head_of, self._history, self._job_id)
         self._backlog = Backlog(sampling, timing)
         self._certifier = Certifier(timing, self._backlog, time.monotonic())
-        self._replayer = Replayer(bench, self._backlog, self._certifier.on_convicted)
-        self._missed = MissedSteps(bench, self._backlog, self._replayer, certified_head_of(self._history, self._job_id))
+        self._replayer = Replayer(resources, self._backlog, self._certifier.on_convicted)
+        self._missed = MissedSteps(resources, self._backlog, self._replayer, self._head())
         self._seats = SeatAllocator(timing, time.monotonic())
-        self._mover = HeadMover(bench, self._certifier, self._seats)
+        self._mover = MoveProposer(resources, self._certifier, self._seats)
         self._candidates: dict[str, str] = {}
         self._enrollment = JoinedTrainers()
         self._lottery = Lottery()
@@ -176,7 +178,7 @@ class CommitteeMember:
     @property
     def has_finished(self) -> bool:
         """Whether this member has drawn from every step that it can get, and has replayed what it drew."""
-        has_followed = self._missed.step >= certified_head_of(self._history, self._job_id).step
+        has_followed = self._missed.step >= self._head().step
         return has_followed and self._replayer.is_idle
 
     @property
@@ -186,12 +188,12 @@ class CommitteeMember:
 
     async def run(self) -> None:
         """Work until canceled."""
-        bench = self._bench
+        resources = self._resources
         await self._replayer.restore()
         self._observe()
         # A step's update can reveal the rows from which it was computed.
-        admits = partial(may_read_rows, bench.services.host, self._client, self._job_id)
-        serving = serve_journal(bench.services.host, bench.protocol, bench.journal, self._status, admits)
+        admits = partial(may_read_rows, resources.services.host, self._client, self._job_id)
+        serving = serve_journal(resources.services.host, resources.protocol, resources.journal, self._status, admits)
         with serving, self._mover.answering():
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._sources.watch(self._peers, self._applicants))
@@ -226,7 +228,7 @@ class CommitteeMember:
                     self._refuse(number, offer, error)
                     continue
 
-                if isinstance(outcome, Refuted):
+                if isinstance(outcome, Refutation):
                     self._replayer.accuse(number, work.record, outcome)
                     return False
 
@@ -261,7 +263,7 @@ class CommitteeMember:
         position = self._position
         self._missed.on_head(self._certifier.head)
         if not self._certifier.head.launch:
-            await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
+            await self._resources.follow("the inputs", partial(sandboxed.prepare, self._resources.settings))
             return False
         if position is None or self._has_left_head(position):
             return await self._resume()
@@ -280,15 +282,15 @@ class CommitteeMember:
 
     async def _resume(self) -> bool:
         """Continue from the state at the head; return False if it is not available now."""
-        bench = self._bench
+        resources = self._resources
         head = self._certifier.head
         await self._missed.draw_up_to(head)
         swarm = swarm_id(self._client, self._job_id, head.launch)
         roster = Roster(self._enrollment.peers(head.roster), head.first_step)
-        call = partial(sandboxed.resume, bench.setting, head.step, head.state, swarm, roster)
-        if not await bench.follow("the state", call):
-            has_state = await bench.download_state(head, lambda: self._certifier.head.restarts == head.restarts)
-            if not has_state or not await bench.follow("the state", call):
+        call = partial(sandboxed.resume, resources.settings, head.step, head.state, swarm, roster)
+        if not await resources.follow("the state", call):
+            has_state = await resources.download_state(head, lambda: self._certifier.head.restarts == head.restarts)
+            if not has_state or not await resources.follow("the state", call):
                 return False
         self._position = _Position(head, head.step, needs_previous=head.step > head.first_step)
         self._certifier.on_resumed(CheckedPosition(head.step, head.record, head.state))
@@ -302,7 +304,7 @@ class CommitteeMember:
         certified = position.origin.record if position.needs_previous else b""
         if position.rereads_journal:
             with contextlib.suppress(FileNotFoundError, InvalidStepError):
-                views, entry = await asyncio.to_thread(self._bench.journal.read_step, launch, wanted, known_views)
+                views, entry = await asyncio.to_thread(self._resources.journal.read_step, launch, wanted, known_views)
                 yield "the journal", OfferedStep(launch, views, entry, is_stored=True)
             position.rereads_journal = False  # it ends here, or continues on an abandoned branch
 
@@ -335,12 +337,12 @@ class CommitteeMember:
             raise error  # this member may have signed for its own copy, so no stranger's may replace it
 
     async def _locate(self, position: _Position, source: str, offer: OfferedStep) -> None:
-        call = partial(sandboxed.locate, self._bench.setting, offer, position.origin.record)
-        await self._bench.follow(f"{source}'s step {position.step}", call)
+        call = partial(sandboxed.locate, self._resources.settings, offer, position.origin.record)
+        await self._resources.follow(f"{source}'s step {position.step}", call)
         position.views = len(offer.views)
         position.needs_previous = False
 
-    async def _check(self, number: int, source: str, offer: OfferedStep, save_as: str) -> Passed | Refuted:
+    async def _check(self, number: int, source: str, offer: OfferedStep, save_as: str) -> AppliedStep | Refutation:
         """Run `Follower.check` in the job's sandbox."""
         # The signers of a stored or certified step had stake when it was first checked.
         was_checked = offer.is_stored or number < self._certifier.head.step
@@ -348,22 +350,22 @@ class CommitteeMember:
         enrollment = self._enrollment
         trainers = frozenset(enrollment.wallets) if was_checked else enrollment.workers_of(number, lead_steps)
         floor, keep = self._needed_states()
-        call = partial(sandboxed.check, self._bench.setting, offer, trainers, save_as, floor=floor, keep=keep)
+        call = partial(sandboxed.check, self._resources.settings, offer, trainers, save_as, floor=floor, keep=keep)
         self._certifier.is_checking = True
         try:
-            return await self._bench.follow(f"{source}'s step {number}", call)
+            return await self._resources.follow(f"{source}'s step {number}", call)
         finally:
             self._certifier.is_checking = False
 
     def _needed_states(self) -> tuple[int, list[int]]:
         """Return the earliest step that the journal must reach, and the checkpoint of the latest round, if any."""
-        floor = min(self._missed.step, certified_head_of(self._history, self._job_id, final=True).step)
+        floor = min(self._missed.step, self._head(final=True).step)
         rounds = self._watch.find(RoundOpened, job_id=self._job_id)
         if not rounds:
             return floor, []
-        step = certified_head_of(self._history, self._job_id, before=rounds[-1]).step
+        step = self._head(before=rounds[-1]).step
         is_settled = self._watch.find(RoundSettled, job_id=self._job_id, round=rounds[-1].round)
-        if not is_settled and step not in self._bench.journal.states():
+        if not is_settled and step not in self._resources.journal.states():
             floor = min(floor, step)
         return floor, [step]
 
@@ -383,11 +385,11 @@ class CommitteeMember:
     async def _judge(self, accused: Accused) -> None:
         while accused in open_accusations(self._history, self._job_id):
             try:
-                judgment = await self._bench.judgment(accused, in_vote=False)
+                judgment = await self._resources.judgment(accused, in_vote=False)
             except Exception as error:  # noqa: BLE001  a stranger's file must not stop this member's other duties
                 self._report(Notice(f"could not check accusation {accused.number}: {error}"))
-                if self._bench.is_postponed(accused):
-                    await self._watch.until(lambda: self._bench.has_judged(accused))
+                if self._resources.is_postponed(accused):
+                    await self._watch.until(lambda: self._resources.has_judged(accused))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
                 continue
             self._certifier.on_convicted(judgment.culprits)
@@ -422,11 +424,11 @@ class CommitteeMember:
 
     def _observe(self) -> None:
         # The head comes first. If a seating arrives in between, the link is the outdated part, and no move can use it.
-        self._mover.on_head(certified_head_of(self._history, self._job_id))
+        self._mover.on_head(self._head())
         self._enrollment = enrollment_of(self._client, self._job_id)
         self._candidates = candidates(self._history, self._enrollment, self._certifier.timing.terms.stake)
         self._certifier.is_closing = not seconds_left(job_state(self._history, self._job_id), self._watch.now)
-        self._backlog.is_judging = self._bench.is_judging
+        self._backlog.is_judging = self._resources.is_judging
         self._certifier.on_trainers(self._trainers(), time.monotonic())
         self._seats.observe(self._seat_view(), time.monotonic())
         if not self._watch.is_connected:  # this member is probably the one that is offline
@@ -445,7 +447,7 @@ class CommitteeMember:
             is_closing=self._certifier.is_closing,
         )
 
-    def _trainers(self) -> Trainers:
+    def _trainers(self) -> TrainerView:
         active = self._enrollment.active()
         online = self._sources.statuses
         statuses = {wallet: online[peer] for peer, wallet in (active | self._candidates).items() if peer in online}
@@ -458,7 +460,7 @@ class CommitteeMember:
         current = [status for status in claims if status.launch == self._certifier.head.launch]
         checked = self._status().steps
         closes_at = job_state(self._history, self._job_id).started_at + self._certifier.timing.application_seconds
-        return Trainers(
+        return TrainerView(
             active={wallet: self._enrollment.seated_in[wallet] for wallet in seated},
             online=frozenset(ready),
             has_swarm=any(each.activity is PeerActivity.TRAINING or each.steps > checked for each in current),

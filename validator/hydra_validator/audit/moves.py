@@ -24,9 +24,9 @@ from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_hea
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_evidence
 from hydra_validator.audit.certifier import Certifier
+from hydra_validator.audit.job_resources import JobResources
 from hydra_validator.audit.replayer import work_of
 from hydra_validator.audit.seating import SeatAllocator
-from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import ValidatorTopic
 
 ANSWER_SECONDS = 5.0
@@ -75,18 +75,18 @@ class _NextMove:
     due_at: dict[type[Move], float] = field(default_factory=dict)
 
 
-class HeadMover:
+class MoveProposer:
     """Proposes and signs one member's certificates, restarts and seatings."""
 
-    def __init__(self, bench: Workbench, certifier: Certifier, seats: SeatAllocator) -> None:
+    def __init__(self, resources: JobResources, certifier: Certifier, seats: SeatAllocator) -> None:
         self._seats = seats
-        self._bench = bench
+        self._resources = resources
         self._certifier = certifier
-        self._job_id = bench.job_id
-        self._node = bench.services.host.node
-        self._watch = bench.services.watch
+        self._job_id = resources.job_id
+        self._node = resources.services.host.node
+        self._watch = resources.services.watch
         self._client = self._watch.client
-        self._protocol = f"{bench.protocol}/moves"
+        self._protocol = f"{resources.protocol}/moves"
         self._steps: dict[int, SignedStep] = {}  # checked, but not certified yet
         self._next = _NextMove()
         self._digest = b""  # of the move that `_signatures` are for
@@ -137,7 +137,7 @@ class HeadMover:
             if await self._watch.call(self._send, head.link, move, signatures):
                 self._announce(head, move)
         except HydraError as error:
-            self._bench.report(Notice(f"could not move the head: {error}"))
+            self._resources.report(Notice(f"could not move the head: {error}"))
             return False
         return True
 
@@ -186,11 +186,11 @@ class HeadMover:
         position = self._certifier.certifiable(step)
         if position is None:
             return None
-        bench = self._bench
+        ipfs = self._resources.services.host.ipfs
         drafts = self._next.drafts
         if step not in drafts or drafts[step].record != position.record:
             data = encode_segment([self._steps[number] for number in range(self._certifier.head.step, step)])
-            cid = await bench.transfer(lambda: store_evidence(bench.services.host.ipfs, [memoryview(data)], bench.tag))
+            cid = await self._resources.transfer(lambda: store_evidence(ipfs, [memoryview(data)], self._resources.tag))
             drafts[step] = Certificate(step, position.record, position.state, cid)
         return drafts[step]
 
@@ -202,7 +202,7 @@ class HeadMover:
         earlier = order[: order.index(self._client.address)]
         # A member that does not answer polls will propose nothing, and trainers would wait out each of its turns.
         peers = committee_peers(self._client, self._job_id)
-        rank = sum(peers.get(wallet) in self._bench.sources.statuses for wallet in earlier)
+        rank = sum(peers.get(wallet) in self._resources.sources.statuses for wallet in earlier)
         return min(rank * self._watch.turn_seconds, self._certifier.timing.patience * rank / (rank + 2))
 
     async def _collect_signatures(self, link: bytes, move: Move) -> list[bytes] | None:
@@ -266,11 +266,11 @@ class HeadMover:
         return True
 
     def _announce(self, head: CertifiedHead, move: Move) -> None:
-        report = self._bench.report
+        report = self._resources.report
         if isinstance(move, Certificate):
-            text = f"certified {move.step:,} of {self._bench.spec.steps:,} steps"
+            text = f"certified {move.step:,} of {self._resources.spec.steps:,} steps"
             report(Notice(text, ValidatorTopic.CERTIFIED, details={"steps": move.step}))
         elif isinstance(move, Seating):
-            report(Notice(f"assigned {len(move.trainers)} of {self._bench.spec.seats} seats"))
+            report(Notice(f"assigned {len(move.trainers)} of {self._resources.spec.seats} seats"))
         else:
             report(Notice(f"launch {head.launch + 1} begins at step {head.step:,}", ValidatorTopic.RESTARTED))

@@ -5,7 +5,7 @@ replays have passed or its accusation is decided, so a member that is killed los
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -21,8 +21,8 @@ from hydra_node.runner import accusations
 from hydra_node.system import filesystem
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Replay, StepWork
-from hydra_validator.audit.sandboxed import Refuted
-from hydra_validator.audit.workbench import Workbench
+from hydra_validator.audit.job_resources import JobResources
+from hydra_validator.audit.sandboxed import Refutation
 from hydra_validator.events import ValidatorTopic
 
 RETRY_SECONDS = 15
@@ -49,13 +49,13 @@ class Replayer:
         accused: The wallets that some accusation on chain convicts, as far as this member has judged.
     """
 
-    def __init__(self, bench: Workbench, backlog: Backlog, on_convicted: Callable[[Collection[str]], None]) -> None:
+    def __init__(self, resources: JobResources, backlog: Backlog, on_convicted: Callable[[list[str]], None]) -> None:
         self.accused: set[str] = set()
-        self._bench = bench
+        self._resources = resources
         self._backlog = backlog
         self._on_convicted = on_convicted
-        self._watch = bench.services.watch
-        self._folder = bench.journal.folder.absolute().with_name("backlog")
+        self._watch = resources.services.watch
+        self._folder = resources.journal.folder.absolute().with_name("backlog")
         self._has_work = asyncio.Event()
         self._unsent: list[_Finding] = []
         self._sent: list[_Finding] = []  # until a final round has covered them
@@ -103,10 +103,10 @@ class Replayer:
         replay = self._backlog.next_replay()
         if replay is None:
             return False
-        bench = self._bench
-        call = partial(sandboxed.replay, bench.setting, str(self.file_of(replay.record)), replay.peer)
+        resources = self._resources
+        call = partial(sandboxed.replay, resources.settings, str(self.file_of(replay.record)), replay.peer)
         try:
-            progress = await bench.compute(f"the replay of step {replay.step}", call)
+            progress = await resources.compute(f"the replay of step {replay.step}", call)
         except HydraError:
             self._backlog.finish(replay)
             self._backlog.add([replay])  # at the end of the queue, so that it holds up no other
@@ -117,34 +117,34 @@ class Replayer:
             if refuted is not None:  # before `finish`, which lets this member sign for the step
                 self.accuse(replay.step, replay.record, refuted)
             if self._backlog.is_best_effort:
-                bench.replayed_marker(replay.record).touch()
+                resources.replayed_marker(replay.record).touch()
             self._backlog.finish(replay, refuted.culprits if refuted else ())
             self._delete_unneeded(needed)
             whole = replay.peer is None
             cost = {"step": replay.step, "samples": replay.samples, "whole": whole, "seconds": progress.seconds}
-            bench.report(Notice("", ValidatorTopic.REPLAYED, details=cost))
+            resources.report(Notice("", ValidatorTopic.REPLAYED, details=cost))
         return True
 
-    def accuse(self, number: int, record: bytes, false: Refuted) -> None:
+    def accuse(self, number: int, record: bytes, false: Refutation) -> None:
         """Stop signing for the culprits of a step, and have the other members replay it too."""
-        wallets = enrollment_of(self._watch.client, self._bench.job_id).wallets
+        wallets = enrollment_of(self._watch.client, self._resources.job_id).wallets
         offenses = {wallets[peer]: offense.value for peer, offense in false.culprits.items()}
         self._unsent.append(_Finding(record, false.evidence, frozenset(offenses)))
-        self._on_convicted(offenses)
+        self._on_convicted(list(offenses))
         for wallet, offense in offenses.items():
-            self._bench.report(Notice(f"step {number} is false: {wallet} {offense}", ValidatorTopic.CONVICTED))
+            self._resources.report(Notice(f"step {number} is false: {wallet} {offense}", ValidatorTopic.CONVICTED))
 
     async def _keep_replaying(self) -> None:
         while True:
             try:
                 # Loading the model in advance keeps the first finding from being late.
-                await self._bench.compute("the model", partial(sandboxed.load_model, self._bench.setting))
+                await self._resources.compute("the model", partial(sandboxed.load_model, self._resources.settings))
                 while await self.replay_next():
                     pass
                 self._has_work.clear()
                 await self._has_work.wait()
             except HydraError as error:
-                self._bench.report(Notice(str(error)))
+                self._resources.report(Notice(str(error)))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _keep_accusing(self) -> None:
@@ -155,7 +155,7 @@ class Replayer:
                 await self._send(finding)
             except HydraError as error:
                 self._cannot_accuse = True
-                self._bench.report(Notice(f"cannot accuse yet: {error}"))
+                self._resources.report(Notice(f"cannot accuse yet: {error}"))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
             else:
                 self._cannot_accuse = False
@@ -169,7 +169,7 @@ class Replayer:
         """
         client = self._watch.client
         for finding in list(self._sent):
-            own = self._watch.find(Accused, job_id=self._bench.job_id, accuser=client.address, cid=finding.evidence)
+            own = self._watch.find(Accused, job_id=self._resources.job_id, accuser=client.address, cid=finding.evidence)
             outcomes = {outcome_of(client.history, each) for each in own}
             if AccusationOutcome.OPEN in outcomes:
                 continue
@@ -183,12 +183,12 @@ class Replayer:
     async def _send(self, finding: _Finding) -> None:
         """Accuse a step, unless that would only tie up a bond."""
         client = self._watch.client
-        enrollment = enrollment_of(client, self._bench.job_id)
+        enrollment = enrollment_of(client, self._resources.job_id)
         dealt_with = enrollment.slashed.union(self._dismissed, *(each.culprits for each in self._sent))
         # A cheat could accuse itself with evidence that only this member gets. An expulsion shows that a quorum has it.
         dealt_with |= enrollment.expelled & self.accused
         if not finding.culprits <= dealt_with:
-            await self._watch.call(accusations.accuse, client, self._bench.job_id, Role.VALIDATOR, finding.evidence)
+            await self._watch.call(accusations.accuse, client, self._resources.job_id, Role.VALIDATOR, finding.evidence)
             self._sent.append(finding)
             await self._watch.next_update()  # `_has_unsent` looks for the accusation in the history
 

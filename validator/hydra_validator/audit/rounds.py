@@ -21,10 +21,10 @@ from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.runner.accusations import Judgment
 from hydra_validator.audit import sandboxed
-from hydra_validator.audit.settlement import Holdings, JudgedAccusation, PaidSegment, Reports, RoundInputs
-from hydra_validator.audit.workbench import Workbench
+from hydra_validator.audit.job_resources import JobResources
+from hydra_validator.audit.settlement import JudgedAccusation, PaidSegment, RoundInputs, VoteReports, VoterReport
 from hydra_validator.committee.judge import DELIVERY_SHARE
-from hydra_validator.committee.resources import is_own_failure
+from hydra_validator.committee.machine import is_own_failure
 
 STATE_SHARE = 1 / 4
 """The part of a window for which anything else waits for the state at the head."""
@@ -35,15 +35,15 @@ T = TypeVar("T")
 class TrainingRound:
     """A round as the chain stood when it opened. Its methods fetch inputs, and raise StorageError if they cannot."""
 
-    def __init__(self, bench: Workbench, opened: RoundOpened, previous: settlements.SettlementDocument) -> None:
-        client = bench.services.watch.client
+    def __init__(self, resources: JobResources, opened: RoundOpened, previous: settlements.SettlementDocument) -> None:
+        client = resources.services.watch.client
         self.opened = opened
         self.previous = previous
-        self.head = certified_head_of(client.history, bench.job_id, before=opened)
+        self.head = certified_head_of(client.history, resources.job_id, before=opened)
         self.certifications = self.head.certifications[previous.segments :]
-        self.accusations = open_accusations(client.history, bench.job_id, before=opened)
-        self._bench = bench
-        self._enrollment = enrollment_of(client, bench.job_id, before=opened)
+        self.accusations = open_accusations(client.history, resources.job_id, before=opened)
+        self._resources = resources
+        self._enrollment = enrollment_of(client, resources.job_id, before=opened)
         self._segments: dict[int, PaidSegment | None] = {}
         self._findings: dict[int, JudgedAccusation] = {}
         self._undelivered: set[int] = set()
@@ -52,13 +52,14 @@ class TrainingRound:
         self._trace: bytes | None = None
 
     @classmethod
-    async def load(cls, bench: Workbench, opened: RoundOpened) -> "TrainingRound":
+    async def load(cls, resources: JobResources, opened: RoundOpened) -> "TrainingRound":
         """Fetch the document of the final round before `opened`, and return the round."""
-        settled = bench.services.watch.find(RoundSettled, job_id=bench.job_id)
+        settled = resources.services.watch.find(RoundSettled, job_id=resources.job_id)
         earlier = [event for event in settled if event.round < opened.round]
         if not earlier:
-            return cls(bench, opened, settlements.SettlementDocument([]))
-        return cls(bench, opened, await bench.transfer(lambda: settlements.read(bench.services.host.ipfs, earlier[-1])))
+            return cls(resources, opened, settlements.SettlementDocument([]))
+        previous = await resources.transfer(lambda: settlements.read(resources.services.host.ipfs, earlier[-1]))
+        return cls(resources, opened, previous)
 
     # Reporting
 
@@ -70,15 +71,15 @@ class TrainingRound:
         segments = self._gather_segments()
         for error in await asyncio.gather(segments, state, *accusations, return_exceptions=True):
             if isinstance(error, BaseException):
-                self._bench.report(Notice(f"could not check an input: {error}"))
+                self._resources.report(Notice(f"could not check an input: {error}"))
 
     async def count_replayed(self) -> int:
         """Return how many certified steps a best-effort audit has replayed. A dropped step does not count."""
         segments = [await self.segment(index) for index in range(len(self.head.certifications))]
         certified = (record for segment in segments if segment for record in segment.records)
-        return sum(self._bench.replayed_marker(record).exists() for record in certified)
+        return sum(self._resources.replayed_marker(record).exists() for record in certified)
 
-    def holdings(self, replayed: int | None = None) -> Holdings:
+    def holdings(self, replayed: int | None = None) -> VoterReport:
         """Return this validator's report. `replayed` is the result of `count_replayed`, where that applies."""
         segments = 0
         while self._segments.get(self.previous.segments + segments) is not None:
@@ -86,16 +87,16 @@ class TrainingRound:
         is_invalid = self.previous.segments + segments in self._segments
         if not is_invalid and not self._lacks_segment:
             segments = len(self.certifications)  # this machine's own failure must not cut anybody's pay
-        numbers = [accused.number for accused in sorted(self.accusations, key=self._bench.rank)]
+        numbers = [accused.number for accused in sorted(self.accusations, key=self._resources.rank)]
         findings = {number: self._findings[number] for number in numbers if number in self._findings}
-        return Holdings(segments, findings, frozenset(self._undelivered - findings.keys()), self._model, replayed)
+        return VoterReport(segments, findings, frozenset(self._undelivered - findings.keys()), self._model, replayed)
 
     async def _gather_state(self) -> None:
         await self.keep_state()
         await self.trace()  # so that the ballot need not wait for it
 
     async def _gather_segments(self) -> None:
-        started = self._bench.services.watch.now
+        started = self._resources.services.watch.now
         try:
             await self._read_segments(len(self.certifications))
         except asyncio.CancelledError:
@@ -107,13 +108,13 @@ class TrainingRound:
             raise
 
     def _has_waited_since(self, started: int) -> bool:
-        return self._bench.services.watch.now - started >= DELIVERY_SHARE * self._bench.window
+        return self._resources.services.watch.now - started >= DELIVERY_SHARE * self._resources.window
 
     async def _gather_accusation(self, accused: Accused, after: asyncio.Future[None]) -> None:
         """Only a file that is withheld or refuted costs the bond. Any other failure leaves the accusation undecided."""
-        started = self._bench.services.watch.now
+        started = self._resources.services.watch.now
         try:
-            await self._bench.fetch_evidence(accused)
+            await self._resources.fetch_evidence(accused)
         except ContentNotFoundError:
             self._undelivered.add(accused.number)
             raise
@@ -122,21 +123,21 @@ class TrainingRound:
                 self._undelivered.add(accused.number)
             raise
         self._undelivered.discard(accused.number)
-        if not self._bench.has_judged(accused):
+        if not self._resources.has_judged(accused):
             # The state needs the same sandbox, and slow replays must not cost the sponsor its model.
-            await asyncio.wait([after], timeout=STATE_SHARE * self._bench.window)
+            await asyncio.wait([after], timeout=STATE_SHARE * self._resources.window)
         await self.finding(accused)
 
     # Computing the result
 
-    def can_recompute(self, contested: Reports, jury: Reports) -> bool:
+    def can_recompute(self, contested: VoteReports, jury: VoteReports) -> bool:
         """Return whether a jury's vote has every input of the committee's."""
         certified = len(self.certifications)
         has_findings = all(jury.hears(each.number) for each in self.accusations if contested.hears(each.number))
         has_model = jury.has_state() or not self._names_model(contested)
         return jury.segments(certified) >= contested.segments(certified) and has_findings and has_model
 
-    async def inputs(self, vote: Reports, trusting: Reports | None = None) -> RoundInputs:
+    async def inputs(self, vote: VoteReports, trusting: VoteReports | None = None) -> RoundInputs:
         """Read what a vote includes.
 
         Args:
@@ -168,13 +169,13 @@ class TrainingRound:
             model=model,
         )
 
-    async def pay_inputs(self, vote: Reports) -> RoundInputs:
+    async def pay_inputs(self, vote: VoteReports) -> RoundInputs:
         """Read only the segments that a vote includes. They decide the pay, and need no sandbox."""
         segments = await self._read_segments(vote.segments(len(self.certifications)))
         return RoundInputs(
-            job_id=self._bench.job_id,
-            steps=self._bench.spec.steps,
-            rate=self._bench.terms.rate_per_sample,
+            job_id=self._resources.job_id,
+            steps=self._resources.spec.steps,
+            rate=self._resources.terms.rate_per_sample,
             wallets=self._enrollment.wallets,
             previous=self.previous,
             slashed=self._enrollment.slashed,
@@ -183,7 +184,7 @@ class TrainingRound:
             replayed_steps=vote.replayed_steps(),
         )
 
-    def _names_model(self, vote: Reports) -> bool:
+    def _names_model(self, vote: VoteReports) -> bool:
         return self.opened.closing and self.head.step > 0 and vote.has_state()
 
     async def _read_segments(self, count: int) -> list[PaidSegment]:
@@ -198,7 +199,7 @@ class TrainingRound:
         async def download() -> None:
             for certification in unread:
                 with contextlib.suppress(StorageError, OSError, MemoryError):  # reading the segment reports that
-                    await self._bench.keep_segment(certification)
+                    await self._resources.keep_segment(certification)
 
         segments = []
         async with in_background(*(download() for _ in range(PARALLEL_SEGMENTS))):
@@ -215,15 +216,15 @@ class TrainingRound:
         """Return the job's segment number `index`, or None if the committee has certified something invalid."""
         if index not in self._segments:
             certification = self.head.certifications[index]
-            steps = await self._bench.segment(certification)
-            self._segments[index] = await self._bench.transfer(lambda: self._validate(certification, steps))
+            steps = await self._resources.segment(certification)
+            self._segments[index] = await self._resources.transfer(lambda: self._validate(certification, steps))
         return self._segments[index]
 
     def _validate(self, certification: Certification, steps: list[SignedStep] | None) -> PaidSegment | None:
         if steps is None:
             return None
-        spec = self._bench.spec
-        swarm = swarm_id(self._bench.services.watch.client, self._bench.job_id, certification.launch)
+        spec = self._resources.spec
+        swarm = swarm_id(self._resources.services.watch.client, self._resources.job_id, certification.launch)
         samples = Counter[str]()
         for step in steps:
             record = step.record
@@ -239,7 +240,7 @@ class TrainingRound:
 
     async def finding(self, accused: Accused) -> JudgedAccusation:
         """Judge an accusation on this machine. Also raises CouldNotCheckError."""
-        judgment = await self._bench.judgment(accused)
+        judgment = await self._resources.judgment(accused)
         finding = JudgedAccusation()
         if judgment.culprits:
             finding = JudgedAccusation(judgment, await self._is_certified(judgment))
@@ -256,35 +257,35 @@ class TrainingRound:
     async def keep_state(self) -> str:
         """Keep the state at the head for the other voters, and return the model's CID if the round is closing."""
         if self._model is None:
-            setting = self._bench.setting
+            settings = self._resources.settings
             head = self.head
-            call = partial(sandboxed.keep_state, setting, head.step, head.state, closing=self.opened.closing)
+            call = partial(sandboxed.keep_state, settings, head.step, head.state, closing=self.opened.closing)
             self._model = await self._at_head("the state", call)
         return self._model
 
     async def trace(self) -> bytes:
         """Return the trace of the round's draw. Only this needs the beacon, whose outage must not cost the model."""
         if self._trace is None:
-            bench = self._bench
-            seed = await bench.services.watch.seed_after(self.opened)  # it did not exist when the head was certified
-            call = partial(sandboxed.trace, bench.setting, self.head.step, self.head.state, seed)
+            # The seed did not exist when the state was certified, so nobody could prepare the trace.
+            seed = await self._resources.services.watch.seed_after(self.opened)
+            call = partial(sandboxed.trace, self._resources.settings, self.head.step, self.head.state, seed)
             self._trace = await self._at_head("the draw", call)
         return self._trace
 
     async def _at_head(self, subject: str, call: partial[T | None]) -> T:
         """Run a call that returns None unless the journal has the state at the head, which is then downloaded."""
         subject = f"{subject} in round {self.opened.round}"
-        result = await self._bench.compute(subject, call)
+        result = await self._resources.compute(subject, call)
         if result is None and await self._download_state():
-            result = await self._bench.compute(subject, call)
+            result = await self._resources.compute(subject, call)
         if result is None:
             raise ContentNotFoundError(f"no member provided the state after {self.head.step} steps")
         return result
 
     async def _download_state(self) -> bool:
-        bench = self._bench
-        if await bench.download_state(self.head):
+        resources = self._resources
+        if await resources.download_state(self.head):
             return True
-        members = committee_peers(bench.services.watch.client, bench.job_id).values()
-        await asyncio.gather(*map(bench.sources.poll, members))
-        return await bench.download_state(self.head)
+        members = committee_peers(resources.services.watch.client, resources.job_id).values()
+        await asyncio.gather(*map(resources.sources.poll, members))
+        return await resources.download_state(self.head)

@@ -44,7 +44,7 @@ class FollowerLostError(HydraError):
     """The child that followed the job has been replaced."""
 
 
-class Setting(NamedTuple):
+class JobSettings(NamedTuple):
     """The description of a job that a validator passes to each call in its sandbox.
 
     Attributes:
@@ -70,14 +70,14 @@ class OfferedStep(NamedTuple):
     is_stored: bool
 
 
-class Passed(msgspec.Struct, tag=True):
+class AppliedStep(msgspec.Struct, tag=True):
     """A step that was applied, and the digest of the `state` after it."""
 
     step: SignedStep
     state: bytes
 
 
-class Refuted(msgspec.Struct, tag=True):
+class Refutation(msgspec.Struct, tag=True):
     """A false step: the offense of each culprit's peer, and the CID of the file that proves it."""
 
     culprits: dict[str, Offense]
@@ -89,18 +89,18 @@ class ReplayProgress(NamedTuple):
 
     is_finished: bool
     seconds: float
-    refuted: Refuted | None = None
+    refuted: Refutation | None = None
 
 
 # Before accepting
 
 
-def working_bytes(setting: Setting) -> int:
+def working_bytes(settings: JobSettings) -> int:
     """Validate the graphs, and return `profiler.working_bytes`. Raises HydraError."""
-    return profiler.working_bytes(_open_program(setting))
+    return profiler.working_bytes(_open_program(settings))
 
 
-def rehearse(setting: Setting, window: int) -> tuple[float, float]:
+def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
     """Read every sample, and try the model.
 
     Returns:
@@ -110,23 +110,24 @@ def rehearse(setting: Setting, window: int) -> tuple[float, float]:
         HydraError: An input is invalid, or this machine is too small, or no machine could keep the `window`.
     """
     with PipedClient() as ipfs:
-        job = _open_job(ipfs, setting)
+        job = _open_job(ipfs, settings)
         operations = max(1.0, _mean_operations(ipfs, job))
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
-        model = _build_model(job, setting.device)
+        model = _build_model(job, settings.device)
         return profiler.measure(model, job.samples), profiler.worst_step_seconds(model, job.samples)
 
 
 @functools.lru_cache(maxsize=1)
-def _open_program(setting: Setting) -> Program:
+def _open_program(settings: JobSettings) -> Program:
     """Checking and planning the graphs takes seconds, and the child that has tried a job usually goes on with it."""
-    return open_program(PipedClient(), setting.spec)
+    return open_program(PipedClient(), settings.spec)
 
 
-def _open_job(ipfs: IpfsClient, setting: Setting) -> TrainingJob:
-    program = _open_program(setting)
-    terms = msgspec.json.decode(setting.terms, type=TrainingTerms)
-    return TrainingJob(setting.job_id, setting.spec, program, terms, *open_samples(ipfs, program).split(setting.spec))
+def _open_job(ipfs: IpfsClient, settings: JobSettings) -> TrainingJob:
+    program = _open_program(settings)
+    terms = msgspec.json.decode(settings.terms, type=TrainingTerms)
+    samples, held_out = open_samples(ipfs, program).split(settings.spec)
+    return TrainingJob(settings.job_id, settings.spec, program, terms, samples, held_out)
 
 
 def _build_model(job: TrainingJob, device: str) -> FlatModel:
@@ -164,11 +165,11 @@ class _StepReplay:
 class _Loaded:
     """What a child keeps between calls."""
 
-    def __init__(self, setting: Setting) -> None:
+    def __init__(self, settings: JobSettings) -> None:
         self.ipfs = PipedClient()
-        self.job = _open_job(self.ipfs, setting)
-        self.device = setting.device
-        self.journal = Journal(Path(setting.journal))
+        self.job = _open_job(self.ipfs, settings)
+        self.device = settings.device
+        self.journal = Journal(Path(settings.journal))
         self.follower: Follower | None = None
         self.rewound: TrainState | None = None
         self.step_replay: _StepReplay | None = None
@@ -186,40 +187,40 @@ class _Loaded:
 _load = functools.lru_cache(maxsize=1)(_Loaded)
 
 
-def prepare(setting: Setting) -> None:
+def prepare(settings: JobSettings) -> None:
     """Open the job, so that the first step need not wait for it."""
-    _load(setting)
+    _load(settings)
 
 
-def import_state(setting: Setting, folder: str, step: int, digest: bytes) -> bool:
+def import_state(settings: JobSettings, folder: str, step: int, digest: bytes) -> bool:
     """Save the state after `step` steps, and return True, if the journal in `folder` leads to one with `digest`."""
-    loaded = _load(setting)
+    loaded = _load(settings)
     state = Journal(Path(folder)).rebuild(loaded.job.program, step, digest)
     if state is not None:
         loaded.journal.add_state(state)
     return state is not None
 
 
-def resume(setting: Setting, step: int, digest: bytes, swarm: bytes, roster: Roster) -> bool:
+def resume(settings: JobSettings, step: int, digest: bytes, swarm: bytes, roster: Roster) -> bool:
     """Follow a launch from the state with `digest` after `step` steps. Return False if the journal lacks it."""
-    loaded = _load(setting)
+    loaded = _load(settings)
     loaded.rewound = None
     state = loaded.journal.rebuild(loaded.job.program, step, digest)
     if state is not None:
-        loaded.follower = Follower(setting.spec, state, swarm, roster)
+        loaded.follower = Follower(settings.spec, state, swarm, roster)
     return state is not None
 
 
-def locate(setting: Setting, offer: OfferedStep, digest: bytes) -> None:
+def locate(settings: JobSettings, offer: OfferedStep, digest: bytes) -> None:
     """Run `Follower.locate` and store the step. Raises InvalidStepError or FollowerLostError."""
-    loaded = _load(setting)
+    loaded = _load(settings)
     loaded.require_follower().locate(offer.views, offer.entry, digest)
     loaded.journal.add_proof(offer.launch, offer.views, offer.entry)
 
 
 def check(
-    setting: Setting, offer: OfferedStep, trainers: frozenset[str], save_as: str, *, floor: int, keep: list[int]
-) -> Passed | Refuted:
+    settings: JobSettings, offer: OfferedStep, trainers: frozenset[str], save_as: str, *, floor: int, keep: list[int]
+) -> AppliedStep | Refutation:
     """Run `Follower.check`, and store the step or the evidence against it.
 
     If the step was drawn, it is also saved for `replay` in the file `save_as`, which is otherwise empty.
@@ -229,40 +230,40 @@ def check(
         InvalidStepError: The step cannot be certified. Nothing has changed.
         FollowerLostError: `resume` must be called first.
     """
-    loaded = _load(setting)
+    loaded = _load(settings)
     follower = loaded.require_follower()
     outcome = follower.check(offer.views, offer.entry, trainers, functools.partial(_save, save_as))
     if isinstance(outcome, RefutedStep):
         charge = accusations.Charge.of(outcome.step, outcome.culprits)
-        evidence = accusations.publish_evidence(loaded.ipfs, charge, follower.state, setting.tag)
-        return Refuted(outcome.culprits, evidence)
+        evidence = accusations.publish_evidence(loaded.ipfs, charge, follower.state, settings.tag)
+        return Refutation(outcome.culprits, evidence)
     if not offer.is_stored:
         loaded.journal.add_step(offer.launch, follower.views, offer.entry)
-    loaded.journal.checkpoint(follower.state, floor, checkpoint_interval(setting.spec), keep)
-    return Passed(outcome, follower.state.digest())
+    loaded.journal.checkpoint(follower.state, floor, checkpoint_interval(settings.spec), keep)
+    return AppliedStep(outcome, follower.state.digest())
 
 
-def rewind(setting: Setting, step: int, digest: bytes) -> None:
+def rewind(settings: JobSettings, step: int, digest: bytes) -> None:
     """Prepare `apply_certified` for the steps that follow the state with `digest` after `step` steps."""
-    loaded = _load(setting)
+    loaded = _load(settings)
     loaded.rewound = loaded.journal.rebuild(loaded.job.program, step, digest)
 
 
-def apply_certified(setting: Setting, certified: SignedStep, entry: Entry, save_as: str) -> None:
+def apply_certified(settings: JobSettings, certified: SignedStep, entry: Entry, save_as: str) -> None:
     """Like `check`, for a step that the chain already names. Neither the follower nor the journal changes.
 
     Raises:
         InvalidStepError: `entry` does not hold the result of that step.
         FollowerLostError: The state before it is not available.
     """
-    state = _load(setting).rewound
+    state = _load(settings).rewound
     if state is None:
         raise FollowerLostError("the state before them is lost")
     record = certified.record
     is_complete = len(entry.result) == state.parameters.nbytes
     if not is_complete or SignedStep.of(record, from_bytes(entry.result)) != certified:
         raise InvalidStepError(f"a peer sent another step {record.step} than the certified one")
-    sampler = sampler_after(setting.spec, state, record)
+    sampler = sampler_after(settings.spec, state, record)
     _save(save_as, certified, state)
     state.apply(from_bytes(entry.result), sampler)
 
@@ -276,24 +277,24 @@ def _save(file: str, step: SignedStep, before: TrainState) -> None:
 # Replaying
 
 
-def load_model(setting: Setting) -> int:
+def load_model(settings: JobSettings) -> int:
     """Load the model unless that is done, and return its number of trainable parameters."""
-    return _load(setting).model.size
+    return _load(settings).model.size
 
 
-def measure(setting: Setting) -> float:
+def measure(settings: JobSettings) -> float:
     """Return the samples per second that this machine replays."""
-    loaded = _load(setting)
+    loaded = _load(settings)
     return profiler.measure(loaded.model, loaded.job.samples)
 
 
-def replay(setting: Setting, file: str, peer: str | None) -> ReplayProgress:
+def replay(settings: JobSettings, file: str, peer: str | None) -> ReplayProgress:
     """Recompute one contribution of a saved step: that of `peer`, or else the next part of the whole step.
 
     Raises:
         InvalidStepError: The sponsor's samples cannot be read.
     """
-    loaded = _load(setting)
+    loaded = _load(settings)
     model = loaded.model
     started = time.process_time()
     if peer is None:
@@ -306,8 +307,8 @@ def replay(setting: Setting, file: str, peer: str | None) -> ReplayProgress:
         return ReplayProgress(verdict is not None, seconds)
     step, state = _read_saved(loaded, file)
     charge = accusations.Charge.of(step, verdict.culprits)
-    evidence = accusations.publish_evidence(loaded.ipfs, charge, state, setting.tag)
-    return ReplayProgress(True, seconds, Refuted(verdict.culprits, evidence))
+    evidence = accusations.publish_evidence(loaded.ipfs, charge, state, settings.tag)
+    return ReplayProgress(True, seconds, Refutation(verdict.culprits, evidence))
 
 
 def _replay_next_part(loaded: _Loaded, file: str) -> tuple[ReplayVerdict | None, float]:
@@ -332,19 +333,19 @@ def _read_saved(loaded: _Loaded, file: str) -> tuple[SignedStep, TrainState]:
 # Voting
 
 
-def judge(setting: Setting, case: accusations.Case) -> accusations.Judgment:
+def judge(settings: JobSettings, case: accusations.Case) -> accusations.Judgment:
     """Replay an accusation. Raises StorageError."""
-    loaded = _load(setting)
+    loaded = _load(settings)
     return accusations.judge(loaded.ipfs, loaded.job, loaded.model, case)
 
 
-def keep_state(setting: Setting, step: int, digest: bytes, *, closing: bool) -> str | None:
+def keep_state(settings: JobSettings, step: int, digest: bytes, *, closing: bool) -> str | None:
     """Keep the state with `digest` after `step` steps for the other voters.
 
     Returns:
         The CID of the stored model if the round is `closing`, and otherwise "". None if the journal lacks the state.
     """
-    loaded = _load(setting)
+    loaded = _load(settings)
     program = loaded.job.program
     journal = loaded.journal
     state = journal.rebuild(program, step, digest)
@@ -354,12 +355,12 @@ def keep_state(setting: Setting, step: int, digest: bytes, *, closing: bool) -> 
         journal.add_state(state)
     if not closing:
         return ""
-    return store_evidence(loaded.ipfs, checkpoint_buffers(program, state.parameters, step), setting.tag)
+    return store_evidence(loaded.ipfs, checkpoint_buffers(program, state.parameters, step), settings.tag)
 
 
-def trace(setting: Setting, step: int, digest: bytes, seed: bytes) -> bytes | None:
+def trace(settings: JobSettings, step: int, digest: bytes, seed: bytes) -> bytes | None:
     """Return the trace of the samples that `seed` draws at a state, or None if the journal lacks the state."""
-    loaded = _load(setting)
+    loaded = _load(settings)
     job = loaded.job
     state = loaded.journal.rebuild(job.program, step, digest)
     if state is None:

@@ -180,7 +180,7 @@ class JudgedAccusation(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Encoded(msgspec.Struct, array_like=True, omit_defaults=True):
-    """`Holdings` on chain, with pairs, because a canonical map has only text as keys."""
+    """`VoterReport` on chain, with pairs, because a canonical map has only text as keys."""
 
     segments: int
     findings: list[tuple[int, JudgedAccusation]]
@@ -189,7 +189,7 @@ class _Encoded(msgspec.Struct, array_like=True, omit_defaults=True):
     replayed_steps: int | None = None
 
 
-class Holdings(msgspec.Struct, frozen=True):
+class VoterReport(msgspec.Struct, frozen=True):
     """One voter's report. It says nothing about an accusation that the voter had no time or no means to replay.
 
     Attributes:
@@ -216,13 +216,13 @@ class Holdings(msgspec.Struct, frozen=True):
             report.findings.pop()
 
     @staticmethod
-    def decode(data: bytes) -> "Holdings | None":
+    def decode(data: bytes) -> "VoterReport | None":
         """Return a stranger's report, or None if it is malformed."""
         try:
-            report = decode_canonical(data, _Encoded)
+            raw = decode_canonical(data, _Encoded)
         except InvalidEvidenceError:
             return None
-        return Holdings(report.segments, dict(report.findings), report.undelivered, report.model, report.replayed_steps)
+        return VoterReport(raw.segments, dict(raw.findings), raw.undelivered, raw.model, raw.replayed_steps)
 
     def upholds(self, number: int) -> bool:
         """Return whether this voter has found that an accusation convicts somebody."""
@@ -233,11 +233,11 @@ class Holdings(msgspec.Struct, frozen=True):
         return (number in self.findings or number in self.undelivered) and not self.upholds(number)
 
 
-class Reports:
+class VoteReports:
     """The well-formed reports of one vote, with their weights."""
 
     def __init__(self, vote: VoteInputs) -> None:
-        decoded = [(weight, Holdings.decode(data)) for weight, data in vote.reports]
+        decoded = [(weight, VoterReport.decode(data)) for weight, data in vote.reports]
         self._reports = [(weight, held) for weight, held in decoded if held is not None]
         self._vote = vote
 
@@ -281,10 +281,10 @@ class Reports:
     def _has_segment(self, index: int) -> bool:
         return not self._has_quorum(lambda held: held.segments <= index)
 
-    def _has_quorum(self, says: Callable[[Holdings], bool]) -> bool:
+    def _has_quorum(self, says: Callable[[VoterReport], bool]) -> bool:
         return sum(weight for weight, held in self._reports if says(held)) >= self._vote.quorum
 
-    def _agreed(self, value_of: Callable[[Holdings], T | None]) -> T | None:
+    def _agreed(self, value_of: Callable[[VoterReport], T | None]) -> T | None:
         support = Counter[bytes]()
         for weight, held in self._reports:
             value = value_of(held)

@@ -31,11 +31,11 @@ from hydra_node.system import extras, filesystem
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign import sandboxed
-from hydra_validator.campaign.checking import Checker, CheckLog
+from hydra_validator.campaign.arrival_checks import ArrivalChecker, CheckLog
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, reveals_of
-from hydra_validator.campaign.sandboxed import Scoring
-from hydra_validator.committee import resources
-from hydra_validator.committee.files import read_chunks, read_file
+from hydra_validator.campaign.sandboxed import SandboxedScoring
+from hydra_validator.committee import machine
+from hydra_validator.committee.downloads import read_chunks, read_file
 from hydra_validator.committee.judge import (
     DELIVERY_SHARE,
     LOST_INPUT_DIVISOR,
@@ -47,7 +47,7 @@ from hydra_validator.committee.judge import (
     VoteInputs,
     reimburse,
 )
-from hydra_validator.committee.retention import job_folder, keep, keep_from
+from hydra_validator.committee.retention import job_folder, pin_after_proof, pin_for_job
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.events import ValidatorTopic
 from hydra_validator.scoring import report
@@ -112,7 +112,7 @@ class CampaignJudge(Judge):
 
         if self.has_ended():  # after a restart, when `follow` is no longer called
             await payloads.fetch(self._reveals())
-        checker = Checker(self.services, payloads.scoring, log, arrived, has_closed, checked, self._failed_checks)
+        checker = ArrivalChecker(self._watch, payloads.scoring, log, arrived, has_closed, checked, self._failed_checks)
         while await self._watch.until(lambda: checker.is_behind() or self.has_ended()) and checker.is_behind():
             await checker.catch_up()
 
@@ -135,7 +135,7 @@ class CampaignJudge(Judge):
             await asyncio.to_thread(self._check_machine, capacity)
             if not self.job.started_at:
                 await self._fetch_models(scoring.policy)
-                await self._rehearse(scoring, capacity)
+                await self._run_trial(scoring, capacity)
         except ContentNotFoundError as error:
             remedy = "keep the sponsor's node online until the committee has formed"
             raise UnsuitableJobError(
@@ -290,10 +290,10 @@ class CampaignJudge(Judge):
                     async for _ in read_chunks(host, Cid.parse(cid), limit, stall, []):
                         pass  # stored on disk only, since anyone can open campaigns
                 for cid in (terms.spec_cid, *limits):
-                    await keep_from(self._host, self.job_id, Cid.parse(cid), self.job.sponsor)
-                workers = self.services.workers
-                scoring = Scoring(workers, self.job_id, policy, host.ipfs, self._features_folder)
-                async with workers.paid() if self.job.started_at else workers.trial():
+                    await pin_after_proof(self._host, self.job_id, Cid.parse(cid), self.job.sponsor)
+                scheduler = self.services.scheduler
+                scoring = SandboxedScoring(scheduler, self.job_id, policy, host.ipfs, self._features_folder)
+                async with scheduler.paid() if self.job.started_at else scheduler.trial():
                     await scoring.count_reference()
                 self._loaded = Payloads(host, scoring, stall)
             return self._loaded
@@ -305,17 +305,17 @@ class CampaignJudge(Judge):
             for cid in map(Cid.parse, model.files.values()):
                 async for chunk in read_chunks(self._host, cid, left, self._stall_seconds, []):
                     left -= len(chunk)
-                await keep_from(self._host, self.job_id, cid, self.job.sponsor)
+                await pin_after_proof(self._host, self.job_id, cid, self.job.sponsor)
 
-    async def _rehearse(self, scoring: Scoring, capacity: Capacity) -> None:
-        seconds = capacity.rows * await scoring.rehearse()
+    async def _run_trial(self, scoring: SandboxedScoring, capacity: Capacity) -> None:
+        seconds = capacity.rows * await scoring.run_trial()
         if seconds > self.job.window:
             remedy = f"raise --window, or {_SMALLER}"
             raise UnsuitableJobError(f"the models would need {seconds:,.0f} s here", remedy=remedy)
 
     def _check_machine(self, capacity: Capacity) -> None:
-        memory = self.services.workers.memory
-        disk = resources.free_disk(self._host.store)
+        memory = self.services.scheduler.memory
+        disk = machine.free_disk(self._host.store)
         for name, needed, usable in (("memory", capacity.memory_bytes, memory), ("disk", capacity.disk_bytes, disk)):
             if needed > usable:
                 raise UnsuitableJobError(
@@ -412,7 +412,7 @@ class CampaignJudge(Judge):
         score, about = await self._evaluate(inputs.opened, included), await self._header(inputs.opened)
         document, tree = await asyncio.to_thread(report.build, about, self._payload_refs(), score, appeal)
         cid = await asyncio.to_thread(report.save, self._host.ipfs, document)
-        await asyncio.to_thread(keep, self._host, self.job_id, cid)
+        await asyncio.to_thread(pin_for_job, self._host, self.job_id, cid)
         bitmap = _bitmap(set(reveals) - self._included(inputs, with_undecided=True))
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
         return Result(tree.root, tree.total, last=True, penalties=penalties, evidence_cid=str(cid))

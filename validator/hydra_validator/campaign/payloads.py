@@ -27,10 +27,10 @@ from hydra_node.protocol.campaigns.prompt_assignment import Answers
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.campaign import sandboxed
-from hydra_validator.campaign.sandboxed import Scoring, StoredSubmission
-from hydra_validator.committee.files import read_file
-from hydra_validator.committee.retention import keep_from
-from hydra_validator.committee.workers import BASE_BYTES, TimeSliceQueue
+from hydra_validator.campaign.sandboxed import SandboxedScoring, StoredSubmission
+from hydra_validator.committee.downloads import read_file
+from hydra_validator.committee.retention import pin_after_proof
+from hydra_validator.committee.scheduler import BASE_BYTES, TimeSliceQueue
 from hydra_validator.scoring.pay import InvitedPlace
 
 UNAVAILABLE = "payload-unavailable"
@@ -112,7 +112,7 @@ class Payloads:
             cut short.
     """
 
-    def __init__(self, host: Host, scoring: Scoring, stall_seconds: float) -> None:
+    def __init__(self, host: Host, scoring: SandboxedScoring, stall_seconds: float) -> None:
         self.scoring = scoring
         self.held: dict[Reveal, StoredSubmission] = {}
         self.attempted: set[Reveal] = set()
@@ -192,7 +192,7 @@ class Payloads:
             submission = await self.load(reveal, blocks)
             if not submission.fault:
                 # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
-                await keep_from(self._host, self.scoring.job_id, blocks[0], reveal.payer)
+                await pin_after_proof(self._host, self.scoring.job_id, blocks[0], reveal.payer)
         except ContentNotFoundError:
             self.withheld.add(reveal)
             return
@@ -228,7 +228,7 @@ class Payloads:
         async with self._decoding.take():  # or each submission would start a process of its own
             failures = self.unchecked.pop(reveal, 0)
             try:
-                return await self.scoring.workers.run(f"submission {reveal.id}", call, limits, self.scoring.grant)
+                return await self.scoring.scheduler.run(f"submission {reveal.id}", call, limits, self.scoring.grant)
             except (CouldNotCheckError, asyncio.CancelledError):
                 self.unchecked[reveal] = failures + 1
                 raise

@@ -1,6 +1,6 @@
 """Everything that decodes a campaign's items or runs its models, which a validator does only in sandboxes.
 
-`Scoring` runs in the validator and starts the sandboxes. The functions after it run inside them. A submission that
+`SandboxedScoring` starts the sandboxes. The functions after it run inside them. A submission that
 breaks the scorer thus costs only its own contributor.
 """
 
@@ -29,7 +29,7 @@ from hydra_node.protocol.campaigns.unchecked_cases import is_reference_too_small
 from hydra_node.protocol.scoring_models.catalog import ScoringModels, require_trusted
 from hydra_node.system.sandbox.confinement import Grant
 from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
-from hydra_validator.committee.workers import LIBRARY_BYTES, Workers
+from hydra_validator.committee.scheduler import LIBRARY_BYTES, SandboxScheduler
 from hydra_validator.scoring import rule
 from hydra_validator.scoring.score import (
     NO_MODELS,
@@ -59,9 +59,9 @@ def _compile_kernels(modality: str, is_picture: bool, has_models: bool) -> list[
     if has_models or is_picture or modality == "audio":
         kernels += compile_kernels()
     if is_picture:
-        from hydra_validator.scoring import alignment
+        from hydra_validator.scoring import photo_alignment
 
-        kernels += alignment.compile_kernels()
+        kernels += photo_alignment.compile_kernels()
     elif modality == "audio":
         from hydra_validator.scoring.sound import fingerprints
 
@@ -88,15 +88,17 @@ class PayloadContents(NamedTuple):
     prompts: list[bytes]  # see `prompt_digests`
 
 
-class Scoring:
+class SandboxedScoring:
     """The computations of one campaign, whose files must already be stored.
 
     Attributes:
         unscorable: The IDs of the submissions that crash or exhaust a sandbox even when they are scored alone.
     """
 
-    def __init__(self, workers: Workers, job_id: int, policy: CampaignPolicy, ipfs: IpfsClient, folder: Path) -> None:
-        self.workers = workers
+    def __init__(
+        self, scheduler: SandboxScheduler, job_id: int, policy: CampaignPolicy, ipfs: IpfsClient, folder: Path
+    ) -> None:
+        self.scheduler = scheduler
         self.job_id = job_id
         self.policy = policy
         self.reference_items = 0
@@ -116,32 +118,30 @@ class Scoring:
 
     async def count_reference(self) -> None:
         """Decode the reference set in a sandbox, and set `reference_items`. Raises MalformedSubmissionError."""
-        subject = f"the reference of job {self.job_id}"
-        limits = self.workers.limits(seconds=0, memory=0)
-        self.reference_items = await self.workers.run(
-            subject, partial(count_reference, self.policy), limits, self.grant
-        )
+        call = partial(count_reference, self.policy)
+        limits = self.scheduler.limits(seconds=0, memory=0)
+        self.reference_items = await self.scheduler.run(f"the reference of job {self.job_id}", call, limits, self.grant)
 
     def capacity(self, submissions: int, items_each: int) -> Capacity:
         """Return the resources that this many submissions need."""
         sizes: dict[str, int] = {role: model.size for role, model in self.policy.models.items()}
         return Capacity(self.policy.view, self.reference_items, submissions, items_each, sizes)
 
-    async def rehearse(self) -> float:
-        """Run the function `rehearse` as a trial. Raises its errors, or CouldNotCheckError."""
+    async def run_trial(self) -> float:
+        """Run the function `run_trial` as a trial. Raises its errors, or CouldNotCheckError."""
         needs = self.capacity(0, 0)
-        limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds, needs.memory_bytes)
-        async with self.workers.trial(needs.memory_bytes):
+        limits = self.scheduler.limits(TIME_MARGIN * needs.compute_seconds, needs.memory_bytes)
+        async with self.scheduler.trial(needs.memory_bytes):
             subject = f"the models and the reference of job {self.job_id}"
-            return await self.workers.run(subject, partial(rehearse, self.policy), limits, self.grant)
+            return await self.scheduler.run(subject, partial(run_trial, self.policy), limits, self.grant)
 
     async def prompt_digests(self) -> list[bytes]:
         """Run the function `prompt_digests`, if the campaign has prompts. Raises CouldNotCheckError."""
         if self.policy.prompts is None:
             return []
-        limits = self.workers.limits(seconds=0, memory=self.capacity(0, 0).memory_bytes)
+        limits = self.scheduler.limits(seconds=0, memory=self.capacity(0, 0).memory_bytes)
         subject = f"the prompts of job {self.job_id}"
-        return await self.workers.run(subject, partial(prompt_digests, self.policy), limits, self.grant)
+        return await self.scheduler.run(subject, partial(prompt_digests, self.policy), limits, self.grant)
 
     @asynccontextmanager
     async def checking(self) -> AsyncIterator[Callable[[StoredSubmission, bool], Awaitable[CheckedSubmission]]]:
@@ -153,10 +153,10 @@ class Scoring:
             self._blocks.allow(submission.cid)
             seconds = _MEASURING_FACTOR * self.capacity(1, submission.item_count).compute_seconds
             call = partial(check, policy, self._cache, submission, with_measures=with_measures)
-            limits = self.workers.limits(TIME_MARGIN * seconds)
-            return await self.workers.run(f"submission {submission.id} on arrival", call, limits, sandbox)
+            limits = self.scheduler.limits(TIME_MARGIN * seconds)
+            return await self.scheduler.run(f"submission {submission.id} on arrival", call, limits, sandbox)
 
-        async with self.workers.spare(LIBRARY_BYTES + self.capacity(0, 0).memory_bytes):
+        async with self.scheduler.spare(LIBRARY_BYTES + self.capacity(0, 0).memory_bytes):
             try:
                 yield check_next
             finally:
@@ -206,11 +206,11 @@ class Scoring:
         subject = f"a set of submissions ({hashlib.sha256(str(ids).encode()).hexdigest()[:16]}) of job {self.job_id}"
         count = max(1, len(ids))
         needs = self.capacity(count, math.ceil(sum(each.item_count for each in submissions) / count))
-        limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds)
+        limits = self.scheduler.limits(TIME_MARGIN * needs.compute_seconds)
         self._blocks.allow(*(each.cid for each in submissions if not each.fault))
         call = partial(score, self.policy, submissions, seed, self._cache)
-        async with self.workers.paid(needs.memory_bytes):
-            return await self.workers.run(subject, call, limits, self.caching_grant)
+        async with self.scheduler.paid(needs.memory_bytes):
+            return await self.scheduler.run(subject, call, limits, self.caching_grant)
 
 
 def inspect(policy: CampaignPolicy, packed: bytes, max_items: int) -> PayloadContents:
@@ -235,7 +235,7 @@ def count_reference(policy: CampaignPolicy) -> int:
         return len(load_reference(ipfs, policy))
 
 
-def rehearse(policy: CampaignPolicy) -> float:
+def run_trial(policy: CampaignPolicy) -> float:
     """Validate the reference set, score a part of it, and return the seconds that the models need for one item.
 
     Raises:
@@ -278,7 +278,7 @@ def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures:
     """
     from threadpoolctl import threadpool_limits  # needs the validator extra
 
-    checker = _arrival_checker(policy, cache)
+    checker = _checker_state(policy, cache)
     submission = _load(checker.ipfs, checker.scorer.view, stored)
     # The products of one submission are small. On a busy host, further threads would mostly spin while they wait.
     with threadpool_limits(1):
@@ -291,7 +291,7 @@ def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures:
     return CheckedSubmission(id=stored.id, fault=scored.fault, items=tuple(found))
 
 
-class _ArrivalChecker:
+class _CheckerState:
     """What `check` keeps between its calls."""
 
     def __init__(self, policy: bytes, cache: str) -> None:
@@ -318,7 +318,7 @@ class _ArrivalChecker:
         return ClipMeter(_read_models(self.ipfs, self.policy).get("encoder", {}), self.policy.languages)
 
 
-_arrival_checker = cache(_ArrivalChecker)
+_checker_state = cache(_CheckerState)
 
 
 def _scorer_options(

@@ -31,10 +31,10 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.settlements import round_stage
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
-from hydra_validator.committee import funds, resources, retention
+from hydra_validator.committee import funds, machine, retention
 from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, UnsuitableJobError, VoteInputs
-from hydra_validator.committee.policy import Policy, spent_on_appeals
-from hydra_validator.committee.votes import ABSTENTION, commitment_of, inputs_of, proposal_of, salt_of, schedule
+from hydra_validator.committee.policy import ValidatorPolicy, spent_on_appeals
+from hydra_validator.committee.votes import ABSTENTION, commitment_of, current_schedule, inputs_of, proposal_of, salt_of
 from hydra_validator.events import ValidatorTopic
 
 RETRY_SECONDS = 0.25
@@ -62,7 +62,7 @@ class _OwnFailureError(UnsuitableJobError):
 class JobAgent:
     """Runs the committee protocol for the job of `judge`. `secrets` stores ballots between commit and reveal."""
 
-    def __init__(self, judge: Judge, secrets: SecretStore, policy: Policy) -> None:
+    def __init__(self, judge: Judge, secrets: SecretStore, policy: ValidatorPolicy) -> None:
         self._judge = judge
         self._secrets = secrets
         self._policy = policy
@@ -71,6 +71,7 @@ class JobAgent:
         self._watch = judge.services.watch
         self._client = self._watch.client
         self._history = self._client.history
+        self._schedule = partial(current_schedule, self._history)
         self._me = self._client.address
         self._compute_seconds: float | None = None
         self._checks: dict[int, Opinion] = {}  # by vote
@@ -255,7 +256,7 @@ class JobAgent:
             return
         bind_context(round=opened.round)
         now = self._watch.now
-        vote = schedule(self._history, opened)
+        vote = self._schedule(opened)
         own = partial(self._history.find, vote_id=opened.vote_id, validator=self._me)
         if now < vote.report_end:
             if not own(events.Reported):
@@ -282,7 +283,7 @@ class JobAgent:
         vote = opened.vote
         work = partial(self._assess_then, self._holdings, opened)
         try:
-            holdings = await self._in_time(work, vote.opened_at, lambda: schedule(self._history, opened).report_end)
+            holdings = await self._in_time(work, vote.opened_at, lambda: self._schedule(opened).report_end)
         except UnsuitableJobError:
             # An empty report counts for no input as missing, and still helps the phase to end early.
             holdings = b""
@@ -298,7 +299,7 @@ class JobAgent:
             return
 
         def is_late() -> bool:
-            end = schedule(self._history, opened).report_end
+            end = self._schedule(opened).report_end
             return self._watch.now >= end - 3 * MARGIN * (end - opened.vote.opened_at)
 
         await self._watch.until(lambda: self._judge.has_finished() or is_late())
@@ -311,7 +312,7 @@ class JobAgent:
         round_opened = inputs_of(self._history, opened.vote_id).opened
 
         def target() -> int:
-            end = schedule(self._history, opened).report_end
+            end = self._schedule(opened).report_end
             return int(end - 2 * MARGIN * (end - opened.vote.opened_at))
 
         planned = target()
@@ -335,7 +336,6 @@ class JobAgent:
 
     async def _compute_ballot(self, opened: events.VoteOpened, phase: Callable[[Vote], tuple[int, int]]) -> Ballot:
         """Return the honest ballot, or an abstention if it cannot be computed between the two times of `phase`."""
-        current = partial(schedule, self._history, opened)
 
         async def compute() -> Ballot:
             proposed = self._find(events.ResultProposed, round=opened.round)
@@ -343,7 +343,9 @@ class JobAgent:
             return await self._assess_then(self._ballot, inputs_of(self._history, opened.vote_id), contested)
 
         try:
-            return await self._in_time(compute, phase(current())[0], lambda: phase(current())[1])
+            return await self._in_time(
+                compute, phase(self._schedule(opened))[0], lambda: phase(self._schedule(opened))[1]
+            )
         except UnsuitableJobError as error:
             self._notify(Notice(f"abstaining, which forfeits the fee: {error}"), opened)
             return ABSTENTION
@@ -475,7 +477,7 @@ class JobAgent:
             if isinstance(error, UnsuitableJobError):
                 raise error
             reason = f"the window was too short, after {type(error).__name__}"  # may be published, so no paths or URLs
-            error_type = _OwnFailureError if resources.is_own_failure(error) else UnsuitableJobError
+            error_type = _OwnFailureError if machine.is_own_failure(error) else UnsuitableJobError
 
         async def give_up() -> NoReturn:
             await self._watch.until(lambda: self._watch.now >= end() - max(1, MARGIN * (end() - start)))

@@ -19,7 +19,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
-from hydra_validator.committee import resources
+from hydra_validator.committee import machine
 from hydra_validator.committee.judge import Services
 from hydra_validator.events import ValidatorTopic
 
@@ -41,8 +41,8 @@ def top_up(services: Services, target: int) -> None:
         remedy = f'pass --stake, such as "400 {client.currency.symbol}"'
         raise HydraError(f"{client.address} has no validator stake", remedy=remedy)
     try:
-        resources.check_machine(client.escrow.limits(), services.host.store)
-    except resources.MachineTooSmallError as error:
+        machine.check_machine(client.escrow.limits(), services.host.store)
+    except machine.MachineTooSmallError as error:
         if missing:
             raise
         services.report(Notice(str(error), ValidatorTopic.MACHINE_TOO_SMALL))  # stopping would abandon accepted jobs

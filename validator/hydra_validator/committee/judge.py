@@ -20,8 +20,8 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.custody import Custody
-from hydra_validator.committee.workers import Workers
-from hydra_validator.watch import Watch
+from hydra_validator.committee.scheduler import SandboxScheduler
+from hydra_validator.watch import ChainMonitor
 
 MAX_REPORT_BYTES = 32_768  # the contract's limit on a voter's report
 LOST_INPUT_DIVISOR = 2
@@ -88,19 +88,19 @@ class Services:
         is_retiring: Tells whether the operator is leaving the network, so that new jobs must be declined.
     """
 
-    watch: Watch
+    watch: ChainMonitor
     host: Host
     report: Listener
     device: str = "cpu"
     is_retiring: Callable[[], bool] = lambda: False
-    workers: Workers = field(default_factory=Workers)
+    scheduler: SandboxScheduler = field(default_factory=SandboxScheduler)
     custody: Custody = field(default_factory=Custody)
     appealing: asyncio.Lock = field(default_factory=asyncio.Lock)
     collecting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @classmethod
     def create(cls, host: Host, client: ChainClient, report: Listener, device: str = "cpu") -> Self:
-        services = cls(Watch(client, report), host, report, device)
+        services = cls(ChainMonitor(client, report), host, report, device)
         services.custody.serve(host)
         return services
 

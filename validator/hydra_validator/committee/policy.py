@@ -18,7 +18,7 @@ STORAGE_FEE_TOKENS = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class ValidatorPolicy:
     """The least that a job must pay, and the most that appeals and accusations may cost.
 
     Attributes:

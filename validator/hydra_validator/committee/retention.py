@@ -26,9 +26,9 @@ from hydra_node.protocol.access import possession_tag
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job_files import NoModelError, pin_model, pin_result
 from hydra_node.system import filesystem
-from hydra_validator.committee.agenda import Agenda
 from hydra_validator.committee.judge import Services, UnsuitableJobError, deployment_folder
-from hydra_validator.committee.resources import free_disk
+from hydra_validator.committee.machine import free_disk
+from hydra_validator.committee.pending_jobs import PendingJobs
 from hydra_validator.events import ValidatorTopic
 
 DAY_SECONDS = 86_400
@@ -44,12 +44,12 @@ def input_tag(job_id: int) -> str:
     return f"inputs/{job_id}"
 
 
-def keep(host: Host, job_id: int, cid: Cid) -> None:
+def pin_for_job(host: Host, job_id: int, cid: Cid) -> None:
     """Pin content that is already stored, until the job's data expires. Blocking."""
-    keep_as(host, f"{input_tag(job_id)}/{cid}", cid)
+    pin_as(host, f"{input_tag(job_id)}/{cid}", cid)
 
 
-async def keep_from(host: Host, job_id: int, cid: Cid, account: str) -> None:
+async def pin_after_proof(host: Host, job_id: int, cid: Cid, account: str) -> None:
     """`keep` content that `account` has named, once that has proved to have it. Raises ContentNotFoundError.
 
     On a hosted network, a member could otherwise obtain anybody's data by naming it. See `protocol.access`.
@@ -59,10 +59,10 @@ async def keep_from(host: Host, job_id: int, cid: Cid, account: str) -> None:
     tag = possession_tag(job_id, cid, account)
     if not await asyncio.to_thread(tags.exists, host.store, tag, cid):
         await host.exchange.require_possession(account, cid)
-    await asyncio.to_thread(keep_as, host, tag, cid)
+    await asyncio.to_thread(pin_as, host, tag, cid)
 
 
-def keep_as(host: Host, tag: str, cid: Cid) -> None:
+def pin_as(host: Host, tag: str, cid: Cid) -> None:
     """Pin content that is already stored, under a tag. Blocking; raises BlockNotFoundError if it is incomplete."""
     # Pinning through the client would fetch links without a limit.
     host.store.pin(host.ipfs.put_node(tags.node(tag, cid), pin=False))
@@ -108,31 +108,31 @@ async def fetch_results(services: Services) -> None:
     """
     watch = services.watch
     await watch.until_time(1)
-    agenda = await watch.call(Agenda, services, "fetch")
+    pending = await watch.call(PendingJobs, services, "fetch")
     while True:
-        for job_id in _ended(services, agenda):
+        for job_id in _ended(services, pending):
             try:
                 if watch.now <= _expiry(services, job_id):
                     await _fetch_result(services, job_id)
-                agenda.finish(job_id)
+                pending.finish(job_id)
             except (HydraError, OSError) as error:
                 if isinstance(error, RefusedInputError):
-                    agenda.finish(job_id)
+                    pending.finish(job_id)
                 else:
-                    agenda.postpone(job_id, watch.now + RETRY_SECONDS)
+                    pending.postpone(job_id, watch.now + RETRY_SECONDS)
                 services.report_job(job_id, Notice(str(error)))
         await watch.next_update()
 
 
-def _ended(services: Services, agenda: Agenda) -> list[int]:
+def _ended(services: Services, pending: PendingJobs) -> list[int]:
     """Return the due jobs that no reorg can revive, and drop those whose opening a reorg has removed."""
     watch = services.watch
     ended = []
-    for job_id in agenda.due(watch.now):
+    for job_id in pending.due(watch.now):
         if watch.find(JobEnded, job_id=job_id, final=True):
             ended.append(job_id)
         elif not watch.find(JobOpened, job_id=job_id):
-            agenda.finish(job_id)
+            pending.finish(job_id)
     return ended
 
 
@@ -154,13 +154,13 @@ async def delete_expired(services: Services) -> None:
     """Delete each job's data when it expires, until canceled."""
     watch = services.watch
     await watch.until_time(1)
-    agenda = await watch.call(Agenda, services, "delete")
+    pending = await watch.call(PendingJobs, services, "delete")
     while True:
         now = watch.now
-        expiries = {job_id: _expiry(services, job_id) for job_id in _ended(services, agenda)}
+        expiries = {job_id: _expiry(services, job_id) for job_id in _ended(services, pending)}
         expired = {job_id for job_id, time in expiries.items() if time < now}
         for job_id, time in expiries.items():
-            agenda.postpone(job_id, now + DAY_SECONDS if job_id in expired else time + 1)
+            pending.postpone(job_id, now + DAY_SECONDS if job_id in expired else time + 1)
         try:
             if expired:
                 await asyncio.to_thread(_delete, services, expired)
@@ -170,7 +170,7 @@ async def delete_expired(services: Services) -> None:
             # Each is looked at again a day later, since a download may still have been under way.
             for job_id in expired:
                 if now > expiries[job_id] + DAY_SECONDS:
-                    agenda.finish(job_id)
+                    pending.finish(job_id)
         await watch.next_update()
 
 
@@ -188,11 +188,11 @@ def _delete(services: Services, expired: Collection[int]) -> None:
         filesystem.remove(job_folder(services, job_id))
     named = (tags.read(store, pin) for pin in store.pins())
     if documents := [file for name, file in named if name in kept]:
-        keep_for_good(store, documents)
+        pin_permanently(store, documents)
         tags.discard(store, kept.__contains__)
 
 
-def keep_for_good(store: BlockStore, documents: Sequence[Cid]) -> None:
+def pin_permanently(store: BlockStore, documents: Sequence[Cid]) -> None:
     """Pin the root blocks of final documents in bundles. Blocking.
 
     A pin for each would be read at every start and announced every few minutes, for ever. Claimants find a document

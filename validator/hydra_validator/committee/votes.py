@@ -33,7 +33,7 @@ def commitment_of(client: ChainClient, opened: events.VoteOpened, ballot: Ballot
     return keccak(encode_values(("uint256", "address"), "Voting", "commitmentOf", values))
 
 
-def schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
+def current_schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
     """Return the vote of a `VoteOpened` event with its current deadlines."""
     vote = opened.vote
     # The contract shortens a phase once enough voters have acted in it, so the opening event's times may be stale.

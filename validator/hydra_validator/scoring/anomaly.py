@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 from sklearn.ensemble import IsolationForest
 
-from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.flag_rates import percentile, rate, select_junk
 from hydra_validator.scoring.linalg import multiply
 from hydra_validator.scoring.neighbors import nearest, typical_distance
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
@@ -80,7 +80,7 @@ class AnomalyDetector:
         return np.asarray(to_nearest + to_core + isolation // 2)
 
 
-class Affinity:
+class ClassAffinity:
     """How much an embedding has in common with a class as a whole: its product with the mean of the nearest class.
 
     In a broad reference, even the nearest item is far away, for honest items as for others. The mean still tells them
@@ -138,7 +138,7 @@ class TopicBoundary:
             spread = typical_distance(reference.features[reference.labels == label])
             self.remote_by_class[label] = max(extreme, min(self.remote, _CLASS_REACH * spread))
         covered = reference.take(~np.isin(reference.labels, rare_classes))
-        self.affinity = Affinity(covered) if are_embeddings and covered else None
+        self.affinity = ClassAffinity(covered) if are_embeddings and covered else None
 
     def find_unrelated(self, rows: Rows) -> Mask:
         """Return which items are off topic whatever their submission."""

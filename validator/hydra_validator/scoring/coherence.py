@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from hydra_node.protocol.campaigns.languages import ENGLISH, NO_LANGUAGE
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS
-from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.flag_rates import percentile, rate, select_junk
 from hydra_validator.scoring.linalg import invert, multiply, sum_rows
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
@@ -37,7 +37,7 @@ _NOISY = ((2, 0.25), (3.5, 0.02), (10, 0.0))
 """Multiples of the median distance, and the share of an absent group that exceeds them beyond the reference's."""
 
 
-def word_salad(reference: Rows, rows: Rows) -> Mask:
+def reject_word_salad(reference: Rows, rows: Rows) -> Mask:
     """Reject texts that are no likelier forward than backward, as half of all salad is.
 
     The pretrained language model is known to read English. In any other language, it and the reference's own pairs of
@@ -80,7 +80,7 @@ def _foreign_salad(usual: Values, given: Values) -> Mask:
     return rejected
 
 
-def blank_photos(reference: Rows, rows: Rows) -> Mask:
+def reject_blank_photos(reference: Rows, rows: Rows) -> Mask:
     """Reject photos that show only a blur or only static, unless the reference has such pictures too."""
     sharpness, grain = rows.texture.T
     usual_sharpness, usual_grain = reference.texture.T
@@ -89,7 +89,7 @@ def blank_photos(reference: Rows, rows: Rows) -> Mask:
     return np.asarray(blurred | static)
 
 
-def blank_clips(reference: Rows, rows: Rows) -> Mask:
+def reject_blank_clips(reference: Rows, rows: Rows) -> Mask:
     """Reject recordings of only noise, hum or silence, unless the reference consists of such steady sounds too."""
     usual, articulation = reference.texture[:, 0], rows.texture[:, 0]
     if len(usual) and percentile(usual, 50) < _DULL:
@@ -99,7 +99,7 @@ def blank_clips(reference: Rows, rows: Rows) -> Mask:
     return np.asarray((articulation < _STEADY) | (junk & is_dull))
 
 
-def unfitting_replies(reference: Rows, rows: Rows, unreadable: Sequence[str]) -> Mask:
+def reject_unrelated_replies(reference: Rows, rows: Rows, unreadable: Sequence[str]) -> Mask:
     """Reject replies that echo their prompt, or that are no nearer to it than other replies of the submission.
 
     In the `unreadable` languages, only a literal echo can be recognized.
@@ -123,7 +123,7 @@ def _measure_replies(features: Features) -> tuple[Integers, Integers]:
     return own, own - np.min(others, axis=0)
 
 
-def shuffled_rows(reference: Rows, rows: Rows, categories: int) -> Mask:
+def reject_shuffled_rows(reference: Rows, rows: Rows, categories: int) -> Mask:
     """Reject rows with pairs of values that are common in the reference, but hardly ever occur together.
 
     Rare values cannot form such a pair. Nor does a pair count if it is characteristic of its submission: a reference
@@ -181,7 +181,7 @@ def _shortfall(expected: Values, observed: Integers) -> Values:
     return np.square(np.maximum(0, gap))
 
 
-def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
+def reject_noisy_pixels(reference: Rows, rows: Rows) -> Mask:
     """Reject small images whose Mahalanobis distance is a multiple of the usual one, as with noise.
 
     Each set is measured from its own median, so another style of writing or drawing is no surprise.

@@ -23,7 +23,7 @@ import numpy as np
 
 from hydra_node.datasets.items import Item, item_hash
 from hydra_node.system import filesystem
-from hydra_validator.scoring import alignment
+from hydra_validator.scoring import photo_alignment
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.sound import fingerprints
 
@@ -34,7 +34,7 @@ _CHECKSUM_BYTES = 4
 
 
 class StoredDetail(NamedTuple):
-    """Stands for an `alignment.Photo` or a `fingerprints.Fingerprint`, which are too large to hold for every item."""
+    """Stands for an `photo_alignment.Photo` or a `fingerprints.Fingerprint` on disk."""
 
     is_photo: bool
     key: bytes
@@ -57,11 +57,11 @@ class FeatureStore:
         return replace(rows, content=np.fromiter(map(self._store_detail, rows.content), object))
 
     def mismatch(self, new: StoredDetail, earlier: Sequence[StoredDetail]) -> float:
-        """Return `alignment.mismatch` for photos, or `fingerprints.mismatch` for recordings."""
+        """Return `photo_alignment.mismatch` for photos, or `fingerprints.mismatch` for recordings."""
         key = _key(b"mismatch", new.key, *(each.key for each in earlier))
         found: float | None = self._get(key)
         if found is None:
-            compare: Callable[[Any, Any], float] = alignment.mismatch if new.is_photo else fingerprints.mismatch
+            compare: Callable[[Any, Any], float] = photo_alignment.mismatch if new.is_photo else fingerprints.mismatch
             found = float(compare(self._detail(new), [self._detail(each) for each in earlier]))
             self._put(key, _serialize(found))
         return found
@@ -76,20 +76,20 @@ class FeatureStore:
         return rows
 
     def _store_detail(self, content: object) -> object:
-        if not isinstance(content, alignment.Photo | fingerprints.Fingerprint):
+        if not isinstance(content, photo_alignment.Photo | fingerprints.Fingerprint):
             return content
         value = _serialize(content)
-        stored = StoredDetail(isinstance(content, alignment.Photo), _key(b"detail", value))
+        stored = StoredDetail(isinstance(content, photo_alignment.Photo), _key(b"detail", value))
         self._put(stored.key, value)
         return stored
 
-    def _read_detail(self, stored: StoredDetail) -> alignment.Photo | fingerprints.Fingerprint:
+    def _read_detail(self, stored: StoredDetail) -> photo_alignment.Photo | fingerprints.Fingerprint:
         parts = self._get(stored.key)
         if parts is None and self._folder:
             # Only the item could give the detail back, so the rows that name it must go too.
             filesystem.remove(self._folder)
             raise FileNotFoundError(f"the cache in {self._folder} was damaged; the next attempt rebuilds it")
-        return alignment.Photo(*parts) if stored.is_photo else fingerprints.Fingerprint(*parts)
+        return photo_alignment.Photo(*parts) if stored.is_photo else fingerprints.Fingerprint(*parts)
 
     def _get(self, key: bytes) -> Any:
         """Return a value, or None if it is missing or damaged."""

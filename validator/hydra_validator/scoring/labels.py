@@ -21,7 +21,7 @@ import numpy as np
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.flag_rates import percentile, rate, select_junk
 from hydra_validator.scoring.linalg import invert, multiply
 from hydra_validator.scoring.neighbors import squared_distances, typical_distance
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
@@ -89,7 +89,7 @@ class LabelChecker:
         self.precision, scores, one_hot = self._cross_validate(self.known)
         self.usual = LabelAssessment.of(scores, one_hot)
 
-    def consult(self, rows: Rows) -> tuple[LabelAssessment, LabelAssessment]:
+    def assess(self, rows: Rows) -> tuple[LabelAssessment, LabelAssessment]:
         """Return two assessments: by the reference alone, and by the reference together with the other `rows`."""
         alone, together = [], []
         for part in _parts(rows):
@@ -111,7 +111,7 @@ class LabelChecker:
         Returns:
             The `LabelVerdict` (n,) on each, and whether the submission has lost the benefit of the doubt.
         """
-        alone, together = self.consult(rows)
+        alone, together = self.assess(rows)
         is_self_supported = self._is_self_supported(rows)
         if is_invited:
             alone.rank[is_self_supported] = together.rank[is_self_supported] = 0

@@ -12,7 +12,7 @@ from hydra_validator.scoring.rows import Features, Rows, Values
 _NEIGHBORS, _SAMPLE = 5, 256
 
 
-class Need:
+class NeedEstimator:
     """The gaps in a reference. An item's gap is its distance to the nearest reference items, relative to that to all.
 
     Attributes:

@@ -9,7 +9,7 @@ import numpy as np
 from sklearn.neighbors import NearestNeighbors
 
 from hydra_validator.scoring import linalg
-from hydra_validator.scoring.evidence import percentile
+from hydra_validator.scoring.flag_rates import percentile
 from hydra_validator.scoring.rows import Features, Integers
 
 FAR = 1 << 40

@@ -44,7 +44,7 @@ class Purchase(NamedTuple):
     unpaid: tuple[int, ...] = ()
 
 
-def divide(budget: int, price: int, claims: Sequence[Claim]) -> list[Purchase]:
+def divide_budget(budget: int, price: int, claims: Sequence[Claim]) -> list[Purchase]:
     """Return what is bought of each submission. What is left of the budget returns to the sponsor.
 
     Args:

@@ -36,7 +36,7 @@ class _Ranks(NamedTuple):
     of_examples: Values
 
 
-def find_indistinct(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask:
+def reject_rare_labels(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask:
     """Return the items of one submission whose rare label is rejected.
 
     Args:

@@ -26,7 +26,7 @@ from hydra_node.protocol.campaigns.scores import (
 )
 from hydra_node.protocol.campaigns.wanted_groups import MAX_EXTRA_PERCENT
 from hydra_node.system.schema import Document
-from hydra_validator.scoring.pay import Claim, InvitedPlace, Purchase, divide
+from hydra_validator.scoring.pay import Claim, InvitedPlace, Purchase, divide_budget
 from hydra_validator.scoring.rule import BUCKETS, NAME, ORDINARY, OVER_BUDGET, REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 
@@ -109,7 +109,7 @@ def purchases(about: ReportHeader, payloads: Mapping[int, PayloadRef], score: Ca
         Claim(entry.buckets, entry.extra, entry.unchecked, payloads[entry.submission_id].invitation)
         for entry in score.submissions
     ]
-    return divide(about.budget, about.price, claims)
+    return divide_budget(about.budget, about.price, claims)
 
 
 def build(
@@ -162,7 +162,7 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
         _check_entry(entry, len(report.reasons))
         place = InvitedPlace(*entry.invitation) if entry.invitation else None
         claims.append(Claim(entry.buckets, entry.extra, entry.unchecked, place))
-    earned = divide(int(report.budget), int(report.price), claims)
+    earned = divide_budget(int(report.budget), int(report.price), claims)
     for entry, (amount, unpaid) in zip(report.submissions, earned, strict=True):
         if entry.amount != amount:
             raise InvalidScoresError(f"submission {entry.id} is given {entry.amount} base units", expected=str(amount))

@@ -28,7 +28,7 @@ class Rows:
         labels: Class indices (n,).
         features: What an item means (n, d). If it has a reply, the second half is that of the reply.
         appearance: What it looks like (n, f): a text's spelling, a photo's thumbnail, or else the features.
-        content: An (n,) object array of what a copy shares with its source: an `alignment.Photo`, a
+        content: An (n,) object array of what a copy shares with its source: an `photo_alignment.Photo`, a
             `fingerprints.Fingerprint`, or the hashes of a text's words or a row's cells. A `FeatureStore` replaces the
             first two by a `StoredDetail`.
         texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, a row's categories and

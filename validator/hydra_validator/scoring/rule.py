@@ -56,14 +56,14 @@ def judge_submission(
         passed = sample[""]
         rejected = sample.total() - passed
         # Wrong labels are told apart well. Of other junk, what passes beside so much of it is junk too.
-        if rejected > 2 * passed or not retained(passed, rejected - sample[LABEL_MISMATCH]):
+        if rejected > 2 * passed or not retained_share(passed, rejected - sample[LABEL_MISMATCH]):
             return SubmissionRuling(POOR_SUBMISSION, 0.0)
-        kept = min(kept, retained(passed, rejected))
+        kept = min(kept, retained_share(passed, rejected))
     is_too_small = counts.total() + repeats < MIN_ITEMS and not is_invited
     return SubmissionRuling(TOO_FEW if is_too_small else "", kept)
 
 
-def retained(accepted: int, rejected: int) -> float:
+def retained_share(accepted: int, rejected: int) -> float:
     """Return the share of its pay that a submission keeps.
 
     Some junk passes with every few items that are rejected, and the charge makes that unprofitable. It is convex, so

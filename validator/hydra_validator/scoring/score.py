@@ -20,7 +20,7 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.unchecked_cases import UncheckedCases, is_reference_too_small, sorted_by_digest
 from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_validator.scoring.answers import AnsweredPrompts, Authorship
+from hydra_validator.scoring.prompt_answers import AnsweredPrompts, Authorship
 from hydra_validator.scoring.rule import MALFORMED
 
 EMPTY = "empty"
@@ -144,21 +144,21 @@ class CampaignScorer:
         # These take seconds to import, and a validator needs them only in its sandboxes.
         from hydra_validator.scoring.encoders import fit_encoder
         from hydra_validator.scoring.feature_store import FeatureStore
-        from hydra_validator.scoring.scorer import Scorer, UnreadScorer
+        from hydra_validator.scoring.item_scorer import ItemScorer, SmallReferenceScorer
 
         check_reference(reference, view, has_prompts=prompts is not None)
         known = sorted_by_digest(view, reference)
         authorship = Authorship.of(prompts)
         self.view = view
         self.store = FeatureStore(cache)
-        self.tally = Tally(view, wants)
+        self.tally = GroupTally(view, wants)
         self.answered = AnsweredPrompts(prompts) if prompts else None
         if is_reference_too_small(view, known):
-            self.items: Scorer | UnreadScorer = UnreadScorer(view, authorship, known, self.store)
+            self.items: ItemScorer | SmallReferenceScorer = SmallReferenceScorer(view, authorship, known, self.store)
         else:
             encoder = fit_encoder(view, models, known, seed)
             exempt = UncheckedCases.of(view, reference, languages)
-            self.items = Scorer(reference, encoder, exempt, authorship, seed=seed, store=self.store)
+            self.items = ItemScorer(reference, encoder, exempt, authorship, seed=seed, store=self.store)
 
     def add(self, entry: RevealedSubmission) -> SubmissionScore:
         """Score the next submission, and apply the sponsor's policy. The order matters: a copy belongs to the first."""
@@ -217,7 +217,7 @@ def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool =
         )
 
 
-class Tally:
+class GroupTally:
     """Applies a policy's extra pay to scored submissions, and counts them by group."""
 
     def __init__(self, view: RowView, wants: Sequence[WantedGroup]) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.ipfs.kubo.piped import BlockService
 from hydra_node.system.sandbox.confinement import Grant
-from hydra_validator.audit import workbench
+from hydra_validator.audit import job_resources
 from tests.support.validator.recorded_job import RecordedJob, recorded_job
 
 _current: dict[str, Grant] = {}
@@ -27,9 +27,9 @@ def shared_children(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.Te
         grant = _current["grant"] = Grant(*fields)
         return grant._replace(folder=tmp_path_factory.getbasetemp(), serve=_serve_current)
 
-    blocks = functools.cache(BlockService)  # one for all benches of a test
-    monkeypatch.setattr(workbench, "BlockService", blocks)
-    monkeypatch.setattr(workbench, "Grant", shared)
+    blocks = functools.cache(BlockService)  # one for all `JobResources` of a test
+    monkeypatch.setattr(job_resources, "BlockService", blocks)
+    monkeypatch.setattr(job_resources, "Grant", shared)
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, chec
 from hydra_node.runner import accusations
 from hydra_node.runner.accusations import Judgment
 from hydra_node.runner.replay import Offense
-from hydra_validator.audit.settlement import Holdings
+from hydra_validator.audit.settlement import VoterReport
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, negated, wallet_of
 
@@ -122,7 +122,7 @@ def test_padding_is_refused_whether_or_not_the_stack_could_hold_it(job: Recorded
 
     assert convicts(header, state)
     assert not convicts(padded_header, state) and not convicts(header, padded_state)
-    assert Holdings.decode(b"\x95\x00\x90\x90\xc0" + b"\x91" * depth + b"\x00") is None
+    assert VoterReport.decode(b"\x95\x00\x90\x90\xc0" + b"\x91" * depth + b"\x00") is None
 
 
 async def test_a_slashed_trainer_fills_no_penalty_and_protects_no_bond(job: RecordedJob) -> None:

@@ -15,10 +15,10 @@ from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.roles.sponsor.jobs.model_card import describe_coverage
 from hydra_node.runner.journal import JournalStatus, PeerActivity
 from hydra_validator.audit import member
-from hydra_validator.audit.backlog import Backlog, Sampling, StepWork
+from hydra_validator.audit.backlog import Backlog, ReplaySampler, StepWork
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.audit.settlement import Holdings
+from hydra_validator.audit.settlement import VoterReport
 from tests.support.sandbox import forget_job
 from tests.support.validator.members import backlog_of, timing_of
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RecordedJob, vote_of
@@ -52,26 +52,28 @@ def hosted(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> RecordedJob:
     monkeypatch.setattr(member, "job_state", lambda *_: SimpleNamespace(started_at=0))
     monkeypatch.setattr(member, "seconds_left", lambda *_: 86_400)
     monkeypatch.setattr(certification_timing, "committee_timing", lambda _chain_id: certification_timing.HOSTED_TIMING)
-    job.bench.spec = job.bench.spec.replace(audit_rate=0.05, steps=100)
-    vars(job.bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
+    job.resources.spec = job.resources.spec.replace(audit_rate=0.05, steps=100)
+    vars(job.resources.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
     return job
 
 
 async def start(job: RecordedJob) -> CommitteeMember:
     """Start the validator's member, as a new process would."""
-    await job.bench.follow("forgetting", partial(forget_job))
+    await job.resources.follow("forgetting", partial(forget_job))
     timing = timing_of(
-        spec=job.bench.spec, terms=replace(job.bench.terms, stake=10**6), clock=certification_timing.HOSTED_TIMING
+        spec=job.resources.spec,
+        terms=replace(job.resources.terms, stake=10**6),
+        clock=certification_timing.HOSTED_TIMING,
     )
-    started = CommitteeMember(job.bench, Sampling(timing.spec, timing.terms, 1.0, b"secret"), timing)
+    started = CommitteeMember(job.resources, ReplaySampler(timing.spec, timing.terms, 1.0, b"secret"), timing)
     await started._replayer.restore()
     started._observe()
     return started
 
 
 async def follow(job: RecordedJob, started: CommitteeMember, steps: list[Step]) -> None:
-    job.bench.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, len(steps))
-    vars(job.bench.sources)["read_step"] = AsyncMock(
+    job.resources.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, len(steps))
+    vars(job.resources.sources)["read_step"] = AsyncMock(
         side_effect=lambda _peer, _launch, step, *_: (steps[step].views, steps[step].entry)
     )
     with pytest.raises(asyncio.CancelledError):
@@ -111,18 +113,18 @@ async def test_the_card_gives_the_share_of_certified_steps_that_were_replayed(ho
         await replay_all(started)
     hosted.certify(swarm, steps)
 
-    judge = TrainingJudge(hosted.bench.services, JOB_ID)
-    judge._bench = hosted.new_bench()  # the count outlasts the process
-    judge._bench.spec = hosted.bench.spec
-    vars(hosted.bench.services.watch).update(until=AsyncMock(), until_time=lambda _: asyncio.Event().wait())
+    judge = TrainingJudge(hosted.resources.services, JOB_ID)
+    judge._resources = hosted.new_resources()  # the count outlasts the process
+    judge._resources.spec = hosted.resources.spec
+    vars(hosted.resources.services.watch).update(until=AsyncMock(), until_time=lambda _: asyncio.Event().wait())
     round_ = await hosted.open_round()
     try:
-        report = Holdings.decode(await judge.holdings(round_.opened, deadline=60))
+        report = VoterReport.decode(await judge.holdings(round_.opened, deadline=60))
     finally:
-        judge._bench.close()
+        judge._resources.close()
     assert report is not None
     result = settlements.fetch(hosted.ipfs, JOB_ID, await hosted.result(round_, vote_of(round_, (QUORUM, report))))
-    best_effort = certification_timing.describe_best_effort(hosted.bench.spec, HOSTED_CHAIN, result)
+    best_effort = certification_timing.describe_best_effort(hosted.resources.spec, HOSTED_CHAIN, result)
     card = describe_coverage(0.05, certified_head_of(hosted.history, JOB_ID).certifications, best_effort)
     assert "replayed 37.5% of the certified steps" in card and "paid to replay" not in card
 

@@ -16,14 +16,14 @@ from hydra_validator.audit.certifier import (
     RECOVERY_SECONDS,
     Certifier,
     CheckedPosition,
-    Trainers,
+    TrainerView,
     choose_roster,
 )
 from tests.support.validator.members import BATCH, CLOCK, certifier_of
 
 SEGMENT, STALL = 10, CLOCK.min_stall_seconds
 JOINED = {"a": 0, "b": 0, "c": 0}
-TRAINING = Trainers(JOINED, frozenset(JOINED), has_swarm=True)
+TRAINING = TrainerView(JOINED, frozenset(JOINED), has_swarm=True)
 _links = itertools.count(1)
 
 
@@ -62,18 +62,18 @@ def following(steps: int, now: float = 0.0, **changes: Any) -> Certifier:
 
 def test_the_first_launch_waits_for_enough_trainers_and_briefly_for_the_rest() -> None:
     certifier = certifier_of()
-    certifier.on_trainers(Trainers(JOINED, frozenset("a")), 100)
+    certifier.on_trainers(TrainerView(JOINED, frozenset("a")), 100)
     assert certifier.launch_to_start(1000) is None
-    certifier.on_trainers(Trainers(JOINED, frozenset("ab")), 101)
+    certifier.on_trainers(TrainerView(JOINED, frozenset("ab")), 101)
     assert certifier.launch_to_start(101) is None
     assert certifier.launch_to_start(101 + GATHER_SECONDS) == Launch(["a", "b"], [], 0)
-    certifier.on_trainers(Trainers(JOINED, frozenset("abc")), 102)
+    certifier.on_trainers(TrainerView(JOINED, frozenset("abc")), 102)
     assert certifier.launch_to_start(102) == Launch(["a", "b", "c"], [], 0)
 
 
 def test_the_first_launch_waits_for_the_lots_and_has_their_order() -> None:
     certifier = certifier_of()
-    drawn = Trainers(dict.fromkeys("cab", 0), frozenset("abc"))
+    drawn = TrainerView(dict.fromkeys("cab", 0), frozenset("abc"))
     certifier.on_trainers(replace(drawn, is_drawing=True), 1)
     assert certifier.launch_to_start(1000) is None
     certifier.on_trainers(drawn, 2)
@@ -94,7 +94,7 @@ def test_a_full_segment_is_proposed_at_once_and_the_proposal_holds_until_the_hea
 
 def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() -> None:
     certifier = following(3)
-    certifier.on_trainers(Trainers(JOINED, frozenset("c")), 1)
+    certifier.on_trainers(TrainerView(JOINED, frozenset("c")), 1)
     late = 1 + RECOVERY_SECONDS
     assert (certifier.step_to_certify(late), certifier.launch_to_start(late)) == (3, None)
     certifier.on_head(certified(certifier.head, 3), late)
@@ -103,7 +103,7 @@ def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() 
 
 def test_a_launch_on_a_public_chain_lasts_until_its_trainers_have_polled() -> None:
     certifier = following(0, clock=PUBLIC_TIMING)
-    certifier.on_trainers(Trainers(JOINED, frozenset(JOINED)), 1)
+    certifier.on_trainers(TrainerView(JOINED, frozenset(JOINED)), 1)
     assert certifier.launch_to_start(PUBLIC_INTERVALS.working + RECOVERY_SECONDS) is None
     assert certifier.launch_to_start(60) is not None
 
@@ -155,7 +155,7 @@ def test_old_failures_do_not_prolong_a_later_stall() -> None:
 
 def test_the_last_step_gets_no_certificate_of_its_own_because_the_trainers_have_finished() -> None:
     certifier = following(3)
-    certifier.on_trainers(Trainers(JOINED, frozenset(JOINED)), 1)
+    certifier.on_trainers(TrainerView(JOINED, frozenset(JOINED)), 1)
     certifier.is_checking = True
     assert certifier.step_to_certify(1) is None
 
@@ -208,7 +208,7 @@ def test_a_step_just_before_each_timeout_does_not_hold_a_job_until_its_deadline(
 
 def test_a_slashed_trainer_stops_certificates_until_a_restart_has_dropped_its_steps() -> None:
     certifier = following(3)
-    deserted = Trainers({"a": 0}, slashed=frozenset("b"))
+    deserted = TrainerView({"a": 0}, slashed=frozenset("b"))
     certifier.on_trainers(deserted, 1)
     assert (certifier.certifiable(3), certifier.launch_to_start(1)) == (None, None)
     certifier.on_trainers(replace(deserted, online=frozenset("a")), 2)
@@ -243,7 +243,7 @@ def test_a_conviction_stops_certificates_until_a_restart_has_expelled_the_culpri
 )
 def test_a_proposer_can_neither_exclude_nor_expel_a_trainer(launch: Launch, is_endorsed: bool) -> None:
     certifier = following(0)
-    certifier.on_trainers(Trainers(JOINED, frozenset("ab")), 1)
+    certifier.on_trainers(TrainerView(JOINED, frozenset("ab")), 1)
     assert not certifier.endorses(launch, 1), "no restart is due yet"
     assert certifier.endorses(launch, STALL) == is_endorsed
 
@@ -297,7 +297,7 @@ def test_a_seating_does_not_postpone_a_restart() -> None:
 
 def test_squatters_that_are_never_online_together_cannot_prevent_the_first_launch() -> None:
     certifier = certifier_of(terms=replace(certifier_of().timing.terms, seats=3))
-    one_seated_and_one_waiting = Trainers(JOINED, frozenset("ax"))
+    one_seated_and_one_waiting = TrainerView(JOINED, frozenset("ax"))
     certifier.on_trainers(one_seated_and_one_waiting, 20)
     assert certifier.launch_to_start(20) is None
     certifier.on_trainers(one_seated_and_one_waiting, 1000)
@@ -308,9 +308,9 @@ def test_hiding_avoids_no_turn_and_an_absent_trainers_turn_is_short() -> None:
     certifier, rosters = following(0), []
     for number in range(1, 7):
         now = number * RECOVERY_SECONDS
-        certifier.on_trainers(Trainers(JOINED), now)
+        certifier.on_trainers(TrainerView(JOINED), now)
         assert certifier.launch_to_start(now) is None, "a job whose trainers are all offline costs no gas"
-        certifier.on_trainers(Trainers(JOINED, frozenset("c")), now)
+        certifier.on_trainers(TrainerView(JOINED, frozenset("c")), now)
         launch = certifier.launch_to_start(now)
         assert launch is not None and certifier.endorses(launch, now)
         certifier.on_head(restarted(certifier.head, launch), now)

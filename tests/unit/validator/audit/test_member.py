@@ -16,9 +16,9 @@ from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.runner.journal import JournalStatus, PeerActivity
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
-from hydra_validator.audit.backlog import Sampling
+from hydra_validator.audit.backlog import ReplaySampler
 from hydra_validator.audit.member import CommitteeMember
-from hydra_validator.committee.workers import Workers
+from hydra_validator.committee.scheduler import SandboxScheduler
 from tests.support.sandbox import crash_in, forget_job
 from tests.support.validator.members import timing_of
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
@@ -27,12 +27,12 @@ from tests.support.validator.scripted_swarm import ANN, EVE, negated, wallet_of
 
 async def follow(job: RecordedJob, audit_rate: float = 0.0) -> CommitteeMember:
     """Start a member, as a new process would, and let it check steps until no more are available."""
-    bench = job.bench
-    await bench.follow("forgetting", partial(forget_job))
-    vars(bench.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
-    spec = bench.spec.replace(audit_rate=audit_rate, steps=100)
-    timing = timing_of(spec=spec, terms=replace(bench.terms, stake=10**6))
-    started = CommitteeMember(bench, Sampling(spec, timing.terms, 1.0, b"secret"), timing)
+    resources = job.resources
+    await resources.follow("forgetting", partial(forget_job))
+    vars(resources.services.watch)["next_update"] = AsyncMock(side_effect=asyncio.CancelledError)
+    spec = resources.spec.replace(audit_rate=audit_rate, steps=100)
+    timing = timing_of(spec=spec, terms=replace(resources.terms, stake=10**6))
+    started = CommitteeMember(resources, ReplaySampler(spec, timing.terms, 1.0, b"secret"), timing)
     await started._replayer.restore()
     started._observe()
     with pytest.raises(asyncio.CancelledError):
@@ -51,16 +51,16 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
 ) -> None:
     swarm = job.restart()
     steps = swarm.train(3)
-    job.bench.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, len(steps))
+    job.resources.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, len(steps))
 
     async def read_step(_peer: str, _launch: int, step: int, *_: object) -> tuple:
         return steps[step].views, steps[step].entry
 
-    monkeypatch.setattr(job.bench.sources, "read_step", read_step)
+    monkeypatch.setattr(job.resources.sources, "read_step", read_step)
     assert (await follow(job))._certifier.certifiable(3)
 
     # The trainers vanish, and the member's process restarts twice. It does so again after one of them is slashed.
-    job.bench.sources.statuses.clear()
+    job.resources.sources.statuses.clear()
     await follow(job)
     assert (await follow(job))._certifier.certifiable(3)
     job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(EVE), slashed=1000)
@@ -72,7 +72,7 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
     job.step = 3
     job.restart()
     await follow(job)
-    assert job.bench.journal.rebuild(job.job.program, 3, held.state) is not None
+    assert job.resources.journal.rebuild(job.job.program, 3, held.state) is not None
 
 
 @pytest.mark.slow
@@ -83,7 +83,7 @@ async def test_certified_steps_that_a_member_has_not_followed_are_still_drawn(
     swarm = job.restart()
     rival = swarm.fork().train(shown)
     false = [swarm.step({EVE: negated}) for _ in range(2)]
-    sources = job.bench.sources
+    sources = job.resources.sources
     sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, shown)
     monkeypatch.setattr(sources, "read_step", AsyncMock(side_effect=[(each.views, each.entry) for each in rival]))
     started = await follow(job, audit_rate=0.999999)
@@ -110,19 +110,19 @@ async def test_a_drawn_step_outlasts_its_certification_a_crashed_replay_and_the_
 ) -> None:
     swarm = job.restart()
     false = swarm.step({EVE: negated})
-    job.bench.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, 1)
-    monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
+    job.resources.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, 1)
+    monkeypatch.setattr(job.resources.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
     started = await follow(job, audit_rate=0.999999)
     assert started._certifier.certifiable(1), "no certificate waits for the replay"
     job.certify(swarm, [false])
 
-    await job.bench.compute("sabotage", partial(crash_in, "hydra_validator.audit.sandboxed.replay_in_parts"))
+    await job.resources.compute("sabotage", partial(crash_in, "hydra_validator.audit.sandboxed.replay_in_parts"))
     with pytest.raises(CouldNotCheckError):
         await started._replayer.replay_next()
     assert not started._certifier.culprits and not started.has_finished
 
-    job.bench.sources.statuses.clear()
-    vars(job.bench.services)["workers"] = Workers()
+    job.resources.sources.statuses.clear()
+    vars(job.resources.services)["scheduler"] = SandboxScheduler()
     restarted = await follow(job, audit_rate=0.999999)
     while await restarted._replayer.replay_next():
         pass
@@ -136,10 +136,10 @@ async def test_a_false_step_is_not_certified_once_its_culprit_is_slashed(
 ) -> None:
     """With no trainer online, no restart drops the step. A card would call the model with it verified."""
     false = job.restart().step({EVE: negated})
-    job.bench.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, 1)
-    monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
+    job.resources.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, 1)
+    monkeypatch.setattr(job.resources.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
     started = await follow(job, audit_rate=1)
-    job.bench.sources.statuses.clear()
+    job.resources.sources.statuses.clear()
     while await started._replayer.replay_next():
         pass
     assert started._certifier.culprits == [wallet_of(EVE)]

@@ -12,7 +12,7 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_validator.audit import moves
-from hydra_validator.audit.certifier import Trainers
+from hydra_validator.audit.certifier import TrainerView
 from hydra_validator.audit.seating import SeatAllocator
 from tests.support.events import FakeHistory
 from tests.support.validator.members import certifier_of
@@ -31,17 +31,17 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
         return await movers[peer]._answer(PeerId("a"), Message(body))
 
     def member(name: str, online: str) -> Any:
-        bench = MagicMock(terms=TrainingTerms(10, 1000, 8, 1, seats=64))
-        bench.services.host.node.request = request
-        watch = bench.services.watch
+        resources = MagicMock(terms=TrainingTerms(10, 1000, 8, 1, seats=64))
+        resources.services.host.node.request = request
+        watch = resources.services.watch
         watch.configure_mock(call=AsyncMock(), turn_seconds=0)
         watch.client.configure_mock(address=name, sign_message=lambda _: name.encode())
         watch.find.return_value = [
             MagicMock(validator=each, weight=1, committee=MagicMock(quorum=3)) for each in MEMBERS
         ]
-        certifier = certifier_of(now=-1000, terms=bench.terms)
-        certifier.on_trainers(Trainers({"x": 0, "y": 0}, frozenset(online)), now=-1000)
-        return moves.HeadMover(bench, certifier, SeatAllocator(certifier.timing, 0))
+        certifier = certifier_of(now=-1000, terms=resources.terms)
+        certifier.on_trainers(TrainerView({"x": 0, "y": 0}, frozenset(online)), now=-1000)
+        return moves.MoveProposer(resources, certifier, SeatAllocator(certifier.timing, 0))
 
     monkeypatch.setattr(moves, "committee_peers", lambda *_: {name: name for name in MEMBERS})
     monkeypatch.setattr(moves, "move_digest", lambda *arguments: repr(arguments[2:]))
@@ -62,11 +62,11 @@ def test_seatings_rotate_the_payer_among_those_online_and_postpone_no_certificat
     monkeypatch: pytest.MonkeyPatch, online: str, expected: set[int]
 ) -> None:
     monkeypatch.setattr(moves, "committee_peers", lambda *_: {each: each for each in MEMBERS})
-    bench, certifier = MagicMock(), certifier_of()
-    bench.sources.statuses = dict.fromkeys(online)
-    bench.services.watch.configure_mock(turn_seconds=1, client=MagicMock(address="a"))
-    bench.services.watch.find.return_value = [MagicMock(validator=each) for each in MEMBERS]
-    mover = moves.HeadMover(bench, certifier, SeatAllocator(certifier.timing, 0))
+    resources, certifier = MagicMock(), certifier_of()
+    resources.sources.statuses = dict.fromkeys(online)
+    resources.services.watch.configure_mock(turn_seconds=1, client=MagicMock(address="a"))
+    resources.services.watch.find.return_value = [MagicMock(validator=each) for each in MEMBERS]
+    mover = moves.MoveProposer(resources, certifier, SeatAllocator(certifier.timing, 0))
     mover._next.due_at = {Certificate: 5, Seating: 5}
     history: Any = FakeHistory()
     waits = set()

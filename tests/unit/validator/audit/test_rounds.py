@@ -30,7 +30,7 @@ from hydra_node.runner.replay import Offense
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.replay_queue import ReplayQueue
-from hydra_validator.audit.settlement import Holdings, JudgedAccusation
+from hydra_validator.audit.settlement import JudgedAccusation, VoterReport
 from hydra_validator.committee.judge import MAX_REPORT_BYTES, Opinion, ProposedResult, UnsuitableJobError
 from tests.support.sandbox import crash_in, hang, plant
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
@@ -76,7 +76,7 @@ async def test_a_round_reads_nothing_that_followed_its_opening(job: RecordedJob)
     false = swarm.step({EVE: negated})
     job.certify(swarm, [false])
     job.accuse(false.signed, false.before)
-    assert await job.result(await round_.load(job.bench, round_.opened)) == early
+    assert await job.result(await round_.load(job.resources, round_.opened)) == early
 
 
 async def test_a_false_step_slashes_its_signer_and_voids_no_pay(job: RecordedJob) -> None:
@@ -153,7 +153,7 @@ async def test_only_a_quorum_can_declare_a_segment_missing(job: RecordedJob) -> 
     swarm = job.restart()
     job.certify(swarm, swarm.train(1))
     job.certify(swarm, swarm.train(1), WITHHELD)
-    round_, lacking = await job.open_round(), Holdings(segments=1, model="")
+    round_, lacking = await job.open_round(), VoterReport(segments=1, model="")
     with pytest.raises(ContentNotFoundError):
         await job.result(round_, vote_of(round_, (QUORUM - 1, lacking)))
     result = await job.result(round_, vote_of(round_, (QUORUM, lacking)))
@@ -176,9 +176,9 @@ async def test_strangers_who_delay_every_download_do_not_delay_each_segment_in_t
         if asked == withheld.keys():
             all_asked.set()
         await all_asked.wait()
-        job.bench.services.host.store.put(cid, withheld[cid])
+        job.resources.services.host.store.put(cid, withheld[cid])
 
-    job.bench.services.host.fetch.side_effect = fetch  # type: ignore[attr-defined]
+    job.resources.services.host.fetch.side_effect = fetch  # type: ignore[attr-defined]
     round_ = await job.open_round()
     assert paid_samples(job, await asyncio.wait_for(job.result(round_), 30)) == [20, 20, 20]
 
@@ -196,9 +196,9 @@ async def test_only_a_quorum_can_declare_an_accusation_missing(job: RecordedJob)
 async def test_work_is_paid_although_nobody_has_the_state(job: RecordedJob) -> None:
     swarm = job.restart()
     job.certify(swarm, swarm.train(2))
-    (job.bench.journal.folder / "state-2").unlink()
+    (job.resources.journal.folder / "state-2").unlink()
     round_ = await job.open_round()
-    result = await job.result(round_, vote_of(round_, (QUORUM, Holdings(segments=1))))
+    result = await job.result(round_, vote_of(round_, (QUORUM, VoterReport(segments=1))))
     assert paid_samples(job, result) == [8, 8, 8] and not document_of(job, result).model
 
 
@@ -214,10 +214,10 @@ async def test_a_juror_that_cannot_run_the_model_casts_the_same_ballot(job: Reco
     expected = await job.result(round_, vote_of(round_, report))
     assert expected.penalties == [conviction(0, EVE), 1 << 160] and document_of(job, expected).model
 
-    (job.bench.journal.folder / "state-1").unlink()
-    with contextlib.closing(job.new_bench()) as bench:
-        await bench.compute("sabotage", partial(crash_in, "hydra_node.runner.accusations.replay"))
-        unable = await round_.load(bench, round_.opened)
+    (job.resources.journal.folder / "state-1").unlink()
+    with contextlib.closing(job.new_resources()) as resources:
+        await resources.compute("sabotage", partial(crash_in, "hydra_node.runner.accusations.replay"))
+        unable = await round_.load(resources, round_.opened)
         with pytest.raises(CouldNotCheckError, match="accusation 0"):  # a member backs only what it has replayed
             await job.result(unable, vote_of(round_, report))
         assert await job.result(unable, vote_of(round_, report, by_jury=True)) == expected
@@ -235,9 +235,9 @@ async def test_an_accusation_that_only_some_jurors_could_judge_affects_nothing_e
     round_ = await job.open_round()
     eve, ben, ann = (JudgedAccusation(Judgment({wallet_of(peer): Offense.SUM})) for peer in (EVE, BEN, ANN))
     reports = (
-        (6, Holdings(0, {0: JudgedAccusation(), 1: ben, 2: ann}, model="false")),
-        (reached, Holdings(1, {0: eve, 1: ben}, model=WITHHELD)),
-        (13 - reached, Holdings(1, {0: eve}, model=WITHHELD)),
+        (6, VoterReport(0, {0: JudgedAccusation(), 1: ben, 2: ann}, model="false")),
+        (reached, VoterReport(1, {0: eve, 1: ben}, model=WITHHELD)),
+        (13 - reached, VoterReport(1, {0: eve}, model=WITHHELD)),
     )
     result = await job.result(round_, replace(vote_of(round_, *reports, by_jury=True), quorum=10))
     assert result.penalties == [conviction(0, EVE), *[conviction(1, BEN)] * (6 + reached >= 10)]
@@ -247,7 +247,7 @@ async def test_an_accusation_that_only_some_jurors_could_judge_affects_nothing_e
 async def test_a_full_disk_burns_no_bond(job: RecordedJob) -> None:
     job.restart()
     job.accuse_file(job.add(b"evidence"))
-    store = job.bench.services.host.store
+    store = job.resources.services.host.store
     quota = store.usage().size + 100_000
     store.read_quota = lambda: quota
     round_ = await job.open_round()
@@ -261,9 +261,9 @@ async def test_a_replay_that_fails_here_burns_no_bond_but_a_withheld_file_does(j
     false = job.restart().step({EVE: negated})
     job.accuse(false.signed, false.before)
     job.accuse_file(WITHHELD)
-    await job.bench.compute("sabotage", partial(plant, "hydra_node.runner.accusations.judge", "", effect))
+    await job.resources.compute("sabotage", partial(plant, "hydra_node.runner.accusations.judge", "", effect))
     if effect == "hang":
-        job.bench._replay_limits = job.bench._replay_limits._replace(seconds=0.2)
+        job.resources._replay_limits = job.resources._replay_limits._replace(seconds=0.2)
     round_ = await job.open_round()
     await round_.gather()
     for by_jury in (False, True):
@@ -274,23 +274,23 @@ async def test_a_replay_that_fails_here_burns_no_bond_but_a_withheld_file_does(j
 @pytest.mark.slow
 async def test_outsiders_can_waste_the_time_of_only_one_replay_between_votes(job: RecordedJob) -> None:
     job.history.emit(Accepted, job_id=JOB_ID, validator=wallet_of("member"), draw=0, weight=1, allocation=1)
-    bench, step = job.bench, job.restart().step()
+    resources, step = job.resources, job.restart().step()
     first = job.accuse(step.signed, step.before)
     second, by_member = (job.accuse_file(first.cid, name) for name in ("another wallet", "member"))
-    await bench.compute("sabotage", partial(plant, "hydra_node.runner.accusations.judge", "", "hang"))
-    bench._replay_limits = bench._replay_limits._replace(seconds=0.2)
+    await resources.compute("sabotage", partial(plant, "hydra_node.runner.accusations.judge", "", "hang"))
+    resources._replay_limits = resources._replay_limits._replace(seconds=0.2)
     with pytest.raises(CouldNotCheckError, match="took more than"):
-        await bench.judgment(first, in_vote=False)
+        await resources.judgment(first, in_vote=False)
     with pytest.raises(CouldNotCheckError, match="waits for the next vote"):
-        await bench.judgment(second, in_vote=False)
-    assert not bench.is_postponed(by_member)
+        await resources.judgment(second, in_vote=False)
+    assert not resources.is_postponed(by_member)
 
 
 @pytest.mark.parametrize(("seconds", "is_withheld"), [(29, False), (30, True)])
 async def test_a_running_download_is_withheld_only_after_half_a_window(
     job: RecordedJob, seconds: int, is_withheld: bool
 ) -> None:
-    swarm, services = job.restart(), job.bench.services
+    swarm, services = job.restart(), job.resources.services
     job.certify(swarm, swarm.train(1), WITHHELD)
     job.accuse_file(WITHHELD)
     deadline = asyncio.Event()
@@ -312,7 +312,7 @@ async def test_a_running_download_is_withheld_only_after_half_a_window(
 async def test_a_voters_own_failure_cuts_no_pay(job: RecordedJob, error: Exception, segments: int) -> None:
     swarm = job.restart()
     job.certify(swarm, swarm.train(1), WITHHELD)
-    job.bench.services.host.fetch.side_effect = error  # type: ignore[attr-defined]
+    job.resources.services.host.fetch.side_effect = error  # type: ignore[attr-defined]
     round_ = await job.open_round()
     await round_.gather()
     assert round_.holdings().segments == segments
@@ -327,17 +327,17 @@ async def test_a_validator_whose_sandbox_fails_doubts_only_a_false_pay_or_a_pena
     job.certify(swarm, swarm.train(1))
     round_ = await job.open_round()
     true = await job.result(round_)
-    judge = TrainingJudge(job.bench.services, JOB_ID)
-    judge._bench = job.bench
+    judge = TrainingJudge(job.resources.services, JOB_ID)
+    judge._resources = job.resources
 
     async def opinion(result: Result) -> Opinion:
-        await job.bench.compute("sabotage", partial(crash_in, "hydra_validator.audit.sandboxed.checkpoint_buffers"))
+        await job.resources.compute("sabotage", partial(crash_in, "hydra_validator.audit.sandboxed.checkpoint_buffers"))
         return await judge._check(ProposedResult(vote_of(round_), result))
 
     assert await opinion(replace(true, root=bytes(32))) is Opinion.FALSE
     assert await opinion(true) is Opinion.UNKNOWN
     assert await opinion(replace(true, penalties=[conviction(0, ANN)])) is Opinion.FALSE
-    job.bench._sandbox.close(reuse=False)
+    job.resources._sandbox.close(reuse=False)
 
 
 @pytest.mark.parametrize(
@@ -371,7 +371,7 @@ async def test_a_committee_cannot_escape_an_appeal_by_hearing_an_accusation_that
     false = job.restart().step({EVE: negated})
     job.accuse(false.signed, false.before)
     round_ = await job.open_round()
-    lenient = await job.result(round_, vote_of(round_, (QUORUM, Holdings())))
+    lenient = await job.result(round_, vote_of(round_, (QUORUM, VoterReport())))
     with pytest.raises(error):  # the agent tries again, and appeals in the end
         await judge_without_sandbox(job, monkeypatch, error)._check(ProposedResult(vote_of(round_), lenient))
 
@@ -382,7 +382,7 @@ async def test_a_committee_cannot_escape_an_appeal_by_accepting_a_job_that_fits_
     true = job.restart().step()
     job.accuse(true.signed, true.before)
     round_ = await job.open_round()
-    lenient = await job.result(round_, vote_of(round_, (QUORUM, Holdings())))
+    lenient = await job.result(round_, vote_of(round_, (QUORUM, VoterReport())))
     framing = ProposedResult(vote_of(round_), replace(lenient, penalties=[conviction(0, ANN)]))
     judge = judge_without_sandbox(job, monkeypatch, UnsuitableJobError)
     job.client.ceilings = Ceilings()
@@ -399,7 +399,7 @@ async def test_a_validator_without_a_sandbox_does_not_appeal_a_true_dismissal(
     job.certify(swarm, swarm.train(1))
     job.accuse_file(WITHHELD)
     round_ = await job.open_round()
-    vote = vote_of(round_, (QUORUM, Holdings(1, undelivered=frozenset({0}), model="")))
+    vote = vote_of(round_, (QUORUM, VoterReport(1, undelivered=frozenset({0}), model="")))
     true = await job.result(round_, vote)
     assert true.penalties == [0]
     assert await judge_without_sandbox(job, monkeypatch)._check(ProposedResult(vote, true)) is Opinion.UNKNOWN
@@ -409,9 +409,9 @@ def judge_without_sandbox(
     job: RecordedJob, monkeypatch: pytest.MonkeyPatch, error: type[Exception] = CouldNotCheckError
 ) -> TrainingJudge:
     monkeypatch.setattr("hydra_validator.committee.judge.job_state", lambda *_: Mock(validator_fee=1))
-    monkeypatch.setattr(job.bench, "compute", AsyncMock(side_effect=error("it failed")))
-    judge = TrainingJudge(job.bench.services, JOB_ID)
-    judge._bench = job.bench
+    monkeypatch.setattr(job.resources, "compute", AsyncMock(side_effect=error("it failed")))
+    judge = TrainingJudge(job.resources.services, JOB_ID)
+    judge._resources = job.resources
     return judge
 
 
@@ -423,12 +423,12 @@ async def test_a_judgment_does_not_outlast_a_reorg_of_its_accusation(job: Record
     fork = job.history.count + 1
     job.join(mole)
     orphaned = job.accuse(false.signed, false.before)
-    assert (await job.bench.judgment(orphaned)).culprits
+    assert (await job.resources.judgment(orphaned)).culprits
 
     job.history.replace_from(fork, [], final_block=0)
     accused = job.accuse_file(orphaned.cid)
     job.join(mole)
-    assert await job.bench.judgment(accused) == job.judge(accused) == Judgment()
+    assert await job.resources.judgment(accused) == job.judge(accused) == Judgment()
 
 
 async def test_a_flood_is_replayed_after_the_accusations_of_members_and_of_others(job: RecordedJob) -> None:
@@ -437,7 +437,7 @@ async def test_a_flood_is_replayed_after_the_accusations_of_members_and_of_other
     queue, order = ReplayQueue(60), []
 
     async def replay(accused: Accused) -> None:
-        async with queue.turn(None, job.bench.rank(accused)):
+        async with queue.turn(None, job.resources.rank(accused)):
             order.append(accused.number)
 
     await asyncio.gather(*map(replay, accusations))
@@ -459,13 +459,13 @@ async def test_the_sponsor_has_a_share_that_an_endless_replay_cannot_take(
 
     async def accuse_later() -> Judgment:
         await has_started.wait()
-        return await job.bench.judgment(true)
+        return await job.resources.judgment(true)
 
     monkeypatch.setattr("hydra_validator.audit.replay_queue.MIN_SHARE_SECONDS", 0)
-    monkeypatch.setattr(job.bench, "_queue", ReplayQueue(0.02))
-    monkeypatch.setattr(job.bench, "compute", compute)
+    monkeypatch.setattr(job.resources, "_queue", ReplayQueue(0.02))
+    monkeypatch.setattr(job.resources, "compute", compute)
     async with asyncio.timeout(60):
-        assert await race(job.bench.judgment(endless), accuse_later()) == guilty
+        assert await race(job.resources.judgment(endless), accuse_later()) == guilty
 
 
 @pytest.mark.slow
@@ -479,7 +479,7 @@ async def test_endless_replays_do_not_keep_a_fresh_juror_from_a_true_accusation(
     slow = job.add(b"stands for a state of slow weights")
     running, *queued = (job.accuse_file(slow, name) for name in ("stranger", "hostile", "hostile"))
     true = job.accuse_file(job.accuse(false.signed, false.before, EVE).cid, "honest")
-    compute, has_started = job.bench.compute, asyncio.Event()
+    compute, has_started = job.resources.compute, asyncio.Event()
 
     async def hang_on_slow(subject: str, call: partial[object], limits: CallLimits | None = None) -> object:
         if slow in repr(call):
@@ -487,29 +487,29 @@ async def test_endless_replays_do_not_keep_a_fresh_juror_from_a_true_accusation(
             await compute(subject, partial(hang), limits)
         return await compute(subject, call, limits)
 
-    monkeypatch.setattr(job.bench, "compute", hang_on_slow)
+    monkeypatch.setattr(job.resources, "compute", hang_on_slow)
     for accused in (*queued, true):
-        await job.bench.fetch_evidence(accused)
+        await job.resources.fetch_evidence(accused)
 
     async def replay(accused: Accused) -> None:
-        await job.bench.judgment(accused)  # fails the test if it gets to use its whole time limit
+        await job.resources.judgment(accused)  # fails the test if it gets to use its whole time limit
 
     async with in_background(replay(running)):
         await has_started.wait()
         async with in_background(*map(replay, queued)):
-            assert list((await job.bench.judgment(true)).culprits) == [wallet_of(EVE)]
+            assert list((await job.resources.judgment(true)).culprits) == [wallet_of(EVE)]
 
 
 def test_a_report_drops_its_last_findings_rather_than_exceed_the_contracts_limit() -> None:
     finding = JudgedAccusation(Judgment({wallet_of(str(number)): Offense.EXECUTION for number in range(64)}))
-    data = Holdings(3, dict.fromkeys(reversed(range(320)), finding)).encode()
-    held = Holdings.decode(data)
+    data = VoterReport(3, dict.fromkeys(reversed(range(320)), finding)).encode()
+    held = VoterReport.decode(data)
     assert len(data) <= MAX_REPORT_BYTES and held is not None
     assert held.segments == 3 and held.upholds(319) and not held.dismisses(0)
 
 
 async def test_the_model_is_named_while_drand_is_down(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(job.bench.services.watch, "seed_after", AsyncMock(side_effect=SeedUnavailableError("down")))
+    monkeypatch.setattr(job.resources.services.watch, "seed_after", AsyncMock(side_effect=SeedUnavailableError("down")))
     swarm = job.restart()
     job.certify(swarm, swarm.train(1))
     assert document_of(job, await job.settle()).model
@@ -519,11 +519,11 @@ async def test_each_round_draws_other_samples_for_its_witness(job: RecordedJob) 
     swarm = job.restart()
     job.certify(swarm, swarm.train(1))
     first, second = await job.open_round(), await job.open_round()
-    again = await first.load(job.bench, first.opened)
+    again = await first.load(job.resources, first.opened)
     traces = [await each.trace() for each in (first, again, second)]
     assert traces[0] == traces[1] != traces[2]
 
 
 @pytest.mark.parametrize("report", [b"", b"\xc1", b"\x91" * 10_000, b"\x93\xa1x\x90\xc2", b"\x94\x00\x90\xc2\xa1"])
 def test_a_malformed_report_is_ignored(report: bytes) -> None:
-    assert Holdings.decode(report) is None
+    assert VoterReport.decode(report) is None

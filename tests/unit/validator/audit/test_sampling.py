@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from hydra_validator.audit.backlog import Replay, Sampling, StepWork
+from hydra_validator.audit.backlog import Replay, ReplaySampler, StepWork
 from tests.support.validator.members import STEPS, timing_of
 
 SAMPLES = {"large": 80, "small": 20, "idle": 0}
@@ -15,7 +15,7 @@ MEMBERS = 100
 def draws(audit_rate: float, tickets_share: float = 0.5) -> list[list[Replay]]:
     """Return what each of many members draws in a whole job, at a penalty of 600 samples."""
     timing = timing_of(audit_rate, stake=800)
-    members = [Sampling(timing.spec, timing.terms, tickets_share, number.to_bytes(8)) for number in range(MEMBERS)]
+    members = [ReplaySampler(timing.spec, timing.terms, tickets_share, number.to_bytes(8)) for number in range(MEMBERS)]
     return [[replay for work in WORK for replay in member.draw(work)] for member in members]
 
 

@@ -13,7 +13,7 @@ from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns import languages
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wanted_groups import parse_wants
-from hydra_validator.scoring.coherence import word_salad
+from hydra_validator.scoring.coherence import reject_word_salad
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
@@ -147,6 +147,6 @@ def test_a_dialect_may_read_backward_more_often_than_familiar_words() -> None:
         return replace(rows, texture=texture, language=np.full(100, "en", object))
 
     reference = read(backward=2, unknown_words=1)
-    assert not word_salad(reference, read(backward=20, unknown_words=3)).any()
-    assert word_salad(reference, read(backward=20, unknown_words=1)).mean() > 0.3
-    assert word_salad(reference, read(backward=50, unknown_words=3)).mean() > 0.8
+    assert not reject_word_salad(reference, read(backward=20, unknown_words=3)).any()
+    assert reject_word_salad(reference, read(backward=20, unknown_words=1)).mean() > 0.3
+    assert reject_word_salad(reference, read(backward=50, unknown_words=3)).mean() > 0.8

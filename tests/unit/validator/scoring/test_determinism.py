@@ -17,7 +17,7 @@ from hydra_node.datasets import cells
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_validator.scoring import alignment, encoders, feature_store, linalg, report
+from hydra_validator.scoring import encoders, feature_store, linalg, photo_alignment, report
 from hydra_validator.scoring.copies import duplicates
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from hydra_validator.scoring.sound import fingerprints, spectrogram
@@ -68,12 +68,12 @@ def unrounded() -> str:
     values = rng.normal(size=(150, 200))
     inverse = linalg.invert(linalg.multiply(values, values.T))
     first, *others = (
-        alignment.prepare(Image.fromarray(each)) for each in rng.integers(256, size=(9, 8, 8), dtype="u1")
+        photo_alignment.prepare(Image.fromarray(each)) for each in rng.integers(256, size=(9, 8, 8), dtype="u1")
     )
     powers = [spectrogram.power_spectrum(clip) for clip in rng.integers(-(2**15), 2**15, (5, 8000), np.int16)]
     heard, *earlier = (fingerprints.prepare(spectrogram.to_levels(power)) for power in powers)
     digest = hashlib.sha256(inverse.tobytes() + spectrogram.to_mel(powers[0]).tobytes()).hexdigest()
-    return digest + alignment.mismatch(first, others).hex() + fingerprints.mismatch(heard, earlier).hex()
+    return digest + photo_alignment.mismatch(first, others).hex() + fingerprints.mismatch(heard, earlier).hex()
 
 
 def test_the_inverse_in_fixed_order_is_that_of_lapack() -> None:

@@ -39,7 +39,7 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
         reference = [items[index] for index in known]
         encoder = fit_encoder(view, ScoringModels(), reference, seed)
         rows = encoder.encode([with_label(view, items[i], int(label)) for i, label in zip(judged, given, strict=True)])
-        opinion, _ = LabelChecker(encoder.encode(reference)).consult(rows)
+        opinion, _ = LabelChecker(encoder.encode(reference)).assess(rows)
         aurocs.append(roc_auc_score(flipped, opinion.doubt))
     assert np.mean(aurocs) >= bar
 

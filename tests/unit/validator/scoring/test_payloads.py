@@ -27,8 +27,8 @@ from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from hydra_node.system.sandbox.confinement import NOTHING
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import Payloads, Reveal
-from hydra_validator.committee.files import read_file
-from hydra_validator.committee.workers import Workers
+from hydra_validator.committee.downloads import read_file
+from hydra_validator.committee.scheduler import SandboxScheduler
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.ipfs.files import import_file
@@ -53,7 +53,7 @@ def revealed(found: tuple[items.Item, ...], count: int | None = None) -> Reveal:
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
-    scoring: Any = SimpleNamespace(job_id=1, policy=POLICY, workers=Workers(), grant=NOTHING)
+    scoring: Any = SimpleNamespace(job_id=1, policy=POLICY, scheduler=SandboxScheduler(), grant=NOTHING)
     return Payloads(host, scoring, stall_seconds)
 
 
@@ -179,7 +179,7 @@ async def test_a_payload_that_its_payer_never_proves_to_have_gets_only_one_sandb
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sandbox = AsyncMock(side_effect=lambda _subject, call, *_: call())
-    monkeypatch.setattr(Workers, "run", sandbox)
+    monkeypatch.setattr(SandboxScheduler, "run", sandbox)
     async with Host.start(tmp_path) as host:
         reveal = replace(revealed(GOOD), cid=str(await asyncio.to_thread(host.ipfs.add, PACKED)))
         found = payloads(host)

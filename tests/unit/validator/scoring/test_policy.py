@@ -10,7 +10,7 @@ from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_validator.scoring import report
 from hydra_validator.scoring.pay import InvitedPlace
 from hydra_validator.scoring.rule import REASONS
-from hydra_validator.scoring.score import CampaignScore, SubmissionScore, Tally, score_campaign
+from hydra_validator.scoring.score import CampaignScore, GroupTally, SubmissionScore, score_campaign
 from tests.support.items import raw_item
 from tests.support.validator.digits_campaign import VIEW, cast
 
@@ -31,7 +31,7 @@ def test_the_policy_survives_the_store() -> None:
 
 
 def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
-    tally, entries = Tally(VIEW, POLICY.wants), []
+    tally, entries = GroupTally(VIEW, POLICY.wants), []
     for label in (4, 7, 3):
         verdicts = SubmissionScore(
             label, "0x" + str(label) * 40, (35,) * 20 + (0,), ("",) * 20 + (REASONS[-1],), "", standing=Standing.INVITED

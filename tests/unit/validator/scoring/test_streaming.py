@@ -13,7 +13,7 @@ from harness import voices
 from hydra_node.datasets.audio import SAMPLE_RATE, Clip
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_validator.scoring import alignment, feature_store, rule
+from hydra_validator.scoring import feature_store, photo_alignment, rule
 from hydra_validator.scoring.score import CampaignScore, CampaignScorer, RevealedSubmission, score_campaign
 from hydra_validator.scoring.sound import fingerprints
 from tests.support.validator.digits_campaign import VIEW, cast
@@ -62,7 +62,7 @@ def test_closing_repeats_none_of_the_slow_work(kind: str, tmp_path: Path, monkey
         options = {}
     expected = score_campaign(*campaign, seed=7, **options)
     score_campaign(*campaign, seed=0, cache=tmp_path / "features", **options)
-    for module in (fingerprints, alignment):
+    for module in (fingerprints, photo_alignment):
         monkeypatch.setattr(module, "prepare", pytest.fail)
         monkeypatch.setattr(module, "mismatch", pytest.fail)
     assert score_campaign(*campaign, seed=7, cache=tmp_path / "features", **options) == expected

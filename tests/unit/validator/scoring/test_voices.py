@@ -12,9 +12,9 @@ from hydra_node.protocol.scoring_models.catalog import SPEECH_ENCODER, ScoringMo
 from hydra_node.roles.sponsor.campaigns import reference
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_validator.scoring import rule
-from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.feature_store import FeatureStore
-from hydra_validator.scoring.scorer import UnreadScorer
+from hydra_validator.scoring.item_scorer import SmallReferenceScorer
+from hydra_validator.scoring.prompt_answers import Authorship
 from hydra_validator.scoring.sound import spectrogram
 from tests.support.hub import require_model
 
@@ -99,6 +99,6 @@ def test_no_example_is_needed_to_refuse_a_blank_or_copied_recording(examples):
     lots = map(voices.to_items, (new, new, faster, static(WORDS[:1])))
     store = FeatureStore()
     known = voices.to_items(spoken("m1", WORDS[:1]))[:examples]
-    scorer = UnreadScorer(VIEW, Authorship.CONTRIBUTOR, known, store)
+    scorer = SmallReferenceScorer(VIEW, Authorship.CONTRIBUTOR, known, store)
     reasons = [scorer.score(lot, scorer.encode(lot), is_invited=True).reasons[0] for lot in lots]
     assert reasons == ["", rule.EXACT_DUPLICATE, rule.NEAR_DUPLICATE, rule.INCOHERENT]

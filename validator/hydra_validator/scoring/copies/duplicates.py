@@ -22,8 +22,8 @@ from typing import NamedTuple, Self
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_validator.scoring.evidence import percentile, rate, select_junk
 from hydra_validator.scoring.feature_store import FeatureStore, StoredDetail
+from hydra_validator.scoring.flag_rates import percentile, rate, select_junk
 from hydra_validator.scoring.neighbors import FAR, nearest, smallest, squared_distances
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 

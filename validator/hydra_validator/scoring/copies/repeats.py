@@ -16,7 +16,7 @@ from typing import Self
 
 import numpy as np
 
-from hydra_validator.scoring.evidence import rate, select_junk
+from hydra_validator.scoring.flag_rates import rate, select_junk
 from hydra_validator.scoring.rows import Mask, Rows, Values
 
 _CHANCE = 2.5  # standard deviations

@@ -10,7 +10,7 @@ from PIL import Image, ImageOps
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.row_view import MIN_PICTURE_SIDE, RowView
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_validator.scoring import alignment
+from hydra_validator.scoring import photo_alignment
 from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
 
 _THUMBNAIL_SIDE = 12
@@ -34,7 +34,7 @@ class ImageEncoder:
             return replace(rows, absurd=pixels.min(axis=1) == pixels.max(axis=1))
         photos = [self._photo(item) for item in items]
         thumbnails = _pixels([photo.resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)) for photo in photos])
-        content = [alignment.prepare(photo) for photo in photos]
+        content = [photo_alignment.prepare(photo) for photo in photos]
         texture = np.array([(_sharpness(photo), _grain(photo)) for photo in photos])
         rows = Rows.of(self.view.labels(items), self._embed(photos), thumbnails, content)
         return replace(rows, texture=texture, signature=rows.features)

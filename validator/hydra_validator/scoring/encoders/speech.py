@@ -12,7 +12,7 @@ from hydra_node.protocol.campaigns.policy import SPEECH_FRAMES
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.unchecked_cases import OTHER_TRANSCRIPT, transcript_classes, transcript_of
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_validator.scoring.evidence import percentile
+from hydra_validator.scoring.flag_rates import percentile
 from hydra_validator.scoring.linalg import sum_rows
 from hydra_validator.scoring.rows import Features, Integers, Rows, Values, to_features
 from hydra_validator.scoring.sound import fingerprints

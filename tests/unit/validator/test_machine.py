@@ -7,8 +7,8 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.compute.engine.profiler import state_bytes
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.protocol.jobs.estimate import validator_disk_bytes
-from hydra_validator.committee import resources
-from hydra_validator.committee.workers import Workers
+from hydra_validator.committee import machine
+from hydra_validator.committee.scheduler import SandboxScheduler
 from tests.support.chain.profiles import limits_of
 from tests.support.validator.scripted_swarm import spec
 
@@ -38,10 +38,10 @@ def test_a_machine_must_fit_the_largest_job(tmp_path, monkeypatch, memory, disk,
     monkeypatch.setattr("shutil.disk_usage", lambda _path: SimpleNamespace(free=disk))
     store = BlockStore(tmp_path)
     store.read_quota = lambda: quota
-    resources.check_machine(DEVNET, store)
+    machine.check_machine(DEVNET, store)
     if lacking:
-        with pytest.raises(resources.MachineTooSmallError, match=f"GB of {lacking}"):
-            resources.check_machine(TESTNET, store)
+        with pytest.raises(machine.MachineTooSmallError, match=f"GB of {lacking}"):
+            machine.check_machine(TESTNET, store)
     else:
-        resources.check_machine(TESTNET, store)
-        assert Workers().memory >= Ceilings.of(TESTNET).memory
+        machine.check_machine(TESTNET, store)
+        assert SandboxScheduler().memory >= Ceilings.of(TESTNET).memory

@@ -44,10 +44,10 @@ from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sa
 from hydra_node.system.threads import ShrinkingPool
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.replay_queue import ReplayQueue
-from hydra_validator.committee.files import read_chunks
+from hydra_validator.committee.downloads import read_chunks
 from hydra_validator.committee.judge import Services, UnsuitableJobError, deployment_folder
-from hydra_validator.committee.resources import free_disk
-from hydra_validator.committee.retention import input_tag, keep_as
+from hydra_validator.committee.machine import free_disk
+from hydra_validator.committee.retention import input_tag, pin_as
 
 _SLOWEST_READING = 10**4  # bytes of samples per second
 _SLOWEST_LOADING = 10**6  # bytes of memory per second
@@ -86,13 +86,13 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
     pin_inputs(services.host.ipfs, spec, input_tag(job_id))
 
 
-async def assess(bench: "Workbench", thread: Executor) -> float:
+async def assess(resources: "JobResources", thread: Executor) -> float:
     """Try a job before accepting it, and return this machine's samples per second. Downloads block `thread`."""
-    services = bench.services
+    services = resources.services
     client = services.watch.client
-    job_id = bench.job_id
-    spec = bench.spec
-    workers = services.workers
+    job_id = resources.job_id
+    spec = resources.spec
+    scheduler = services.scheduler
     state = job_state(client.history, job_id)
     loop = asyncio.get_running_loop()
     with _declining():
@@ -100,34 +100,34 @@ async def assess(bench: "Workbench", thread: Executor) -> float:
         ceilings = await loop.run_in_executor(thread, lambda: client.ceilings)
         size = await loop.run_in_executor(thread, input_bytes, services.host.ipfs, spec)
         estimate.check_ceilings(ceilings, spec, size)
-        start_in_advance(bench.grant, sandboxed.__name__)
+        start_in_advance(resources.grant, sandboxed.__name__)
         await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
         # On a hosted network, accepting the job gives its inputs to its sponsor and trainers. See `protocol.access`.
         for cid in (opening_event(client.history, job_id).terms.spec_cid, spec.program, spec.dataset):
             await services.host.exchange.require_possession(state.sponsor, Cid.parse(cid))
-        if spec.steps * spec.global_batch * bench.terms.rate_per_sample > state.reward - state.validator_fee:
+        if spec.steps * spec.global_batch * resources.terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
-        deterrence.check_stake(spec, bench.terms, client.currency)
+        deterrence.check_stake(spec, resources.terms, client.currency)
 
-        async with workers.trial():
+        async with scheduler.trial():
             memory = _DECODED_SIZE * min(size, PROGRAM_EXTRA_BYTES)
-            limits = workers.limits(memory / _SLOWEST_LOADING, memory)
-            call = partial(sandboxed.working_bytes, bench.setting)
-            working = await workers.run(f"the graphs of job {job_id}", call, limits, bench.grant)
+            limits = scheduler.limits(memory / _SLOWEST_LOADING, memory)
+            call = partial(sandboxed.working_bytes, resources.settings)
+            working = await scheduler.run(f"the graphs of job {job_id}", call, limits, resources.grant)
             estimate.check_ceilings(ceilings, spec, 0, working)
 
             memory += state_bytes(spec) + working
             seconds = size / _SLOWEST_READING + memory / _SLOWEST_LOADING
-            limits = workers.limits(min(seconds, state.window), memory)
-            rehearsal = partial(sandboxed.rehearse, bench.setting, state.window)
+            limits = scheduler.limits(min(seconds, state.window), memory)
+            rehearsal = partial(sandboxed.run_trial, resources.settings, state.window)
             subject = f"the model and the samples of job {job_id}"
-            samples_per_s, worst_step_seconds = await workers.run(subject, rehearsal, limits, bench.grant)
+            samples_per_s, worst_step_seconds = await scheduler.run(subject, rehearsal, limits, resources.grant)
 
     clock = certification_timing.committee_timing(client.deployment.chain_id)
     needed = estimate.shortest_window(spec, samples_per_s, size, clock)
     if state.window < needed:
         raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
-    needed = estimate.catch_up_seconds(spec, bench.terms, samples_per_s, clock)
+    needed = estimate.catch_up_seconds(spec, resources.terms, samples_per_s, clock)
     if closing_seconds(state.duration, state.window) < needed:
         raise UnsuitableJobError(
             f"certifying the last steps may take {needed:,} s",
@@ -150,13 +150,13 @@ SPARE_STATES = 3  # states for which accusations leave disk space: the download,
 T = TypeVar("T")
 
 
-class Workbench:
+class JobResources:
     """One job's resources on one validator. The program and the model are loaded when they are first needed.
 
     Attributes:
         tag: The prefix of the pins that are deleted when the job ends.
         protocol: The name under which the job's journals are served.
-        setting: The first argument of the functions in `sandboxed`.
+        settings: The first argument of the functions in `sandboxed`.
         grant: What its sandboxes may reach: its blocks, and the folder with its journal and its saved steps.
     """
 
@@ -172,12 +172,12 @@ class Workbench:
         self.protocol = protocol_of(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
         self.sources = PeerJournals(services.host, self.protocol, spec)
-        folder = str(self.journal.folder.absolute())
-        self.setting = sandboxed.Setting(job_id, spec, msgspec.json.encode(terms), services.device, folder, self.tag)
+        folder, encoded = str(self.journal.folder.absolute()), msgspec.json.encode(terms)
+        self.settings = sandboxed.JobSettings(job_id, spec, encoded, services.device, folder, self.tag)
         self._blocks = BlockService(services.host.ipfs, self.tag)
         self._blocks.allow(spec.program, spec.dataset)
         self.grant = Grant(Reach.of(services.device), self.journal.folder.parent, self._blocks.serve, compile_kernels)
-        self._limits = services.workers.limits(window)  # which suffices for a step
+        self._limits = services.scheduler.limits(window)  # which suffices for a step
         self._sandbox = Sandbox(self.grant)
         self._follower_sandbox = Sandbox(self.grant)
         self._has_inputs = False
@@ -187,13 +187,13 @@ class Workbench:
         self._delivered: set[Accused] = set()
         self._queue = ReplayQueue(estimate.REPLAY_SHARE * window)
         self._awaiting_replay: list[Accused] = []
-        self._replay_limits = services.workers.limits(estimate.REPLAY_SHARE * window)
+        self._replay_limits = services.scheduler.limits(estimate.REPLAY_SHARE * window)
         self._wasted_seconds = defaultdict[str | None, float](float)  # on replays that failed, by `_accusing_member`
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
         self._transfers = ShrinkingPool(TRANSFER_THREADS, "evidence")
 
     async def compute(self, subject: str, call: partial[T], limits: CallLimits | None = None) -> T:
-        """Call a function of `sandboxed` in the sandbox that has the model. See `Workers.run`."""
+        """Call a function of `sandboxed` in the sandbox that has the model. See `SandboxScheduler.run`."""
         return await self._run(subject, call, self._sandbox, limits or self._limits)
 
     async def follow(self, subject: str, call: partial[T]) -> T:
@@ -213,7 +213,7 @@ class Workbench:
         if not self._has_inputs:
             await self.transfer(lambda: fetch_inputs(self.services, self.job_id, self.spec))
             self._has_inputs = True
-        return await self.services.workers.run(f"{subject} of job {self.job_id}", call, limits, sandbox)
+        return await self.services.scheduler.run(f"{subject} of job {self.job_id}", call, limits, sandbox)
 
     def close(self) -> None:
         """Close the sandboxes, which frees the model."""
@@ -228,7 +228,7 @@ class Workbench:
         """Ask peers for the state at `head` for as long as it `is_wanted`. Return whether the journal now has it."""
 
         async def save(peer: str, copy: Journal) -> bool:
-            call = partial(sandboxed.import_state, self.setting, str(copy.folder.absolute()), head.step, head.state)
+            call = partial(sandboxed.import_state, self.settings, str(copy.folder.absolute()), head.step, head.state)
             try:
                 return await self.follow(f"{peer}'s state", call)
             except CouldNotCheckError as error:
@@ -305,9 +305,9 @@ class Workbench:
     async def _replay(self, accused: Accused) -> None:
         """Record an accusation's judgment, unless its replay has to make way for another party's."""
         case = await self.transfer(lambda: accusations.Case.of(self.services.watch.client, accused))
-        call = partial(sandboxed.judge, self.setting, case)
+        call = partial(sandboxed.judge, self.settings, case)
         # The previous replay may have cost the sandbox its model, and this party's share must not pay for that.
-        await self.compute("the model", partial(sandboxed.load_model, self.setting))
+        await self.compute("the model", partial(sandboxed.load_model, self.settings))
 
         async def judge() -> None:
             self._judgments[accused] = await self.compute(f"accusation {accused.number}", call, self._replay_limits)
@@ -354,7 +354,7 @@ class Workbench:
                         raise StorageError(f"the disk has no room for {cid}", remedy="free up space")
             # Deleting another party's file may just have removed blocks that the two share.
             with contextlib.suppress(BlockNotFoundError):
-                return await self.transfer(lambda: keep_as(host, tag, root))
+                return await self.transfer(lambda: pin_as(host, tag, root))
 
 
 def accusation_tag(accused: Accused) -> str:

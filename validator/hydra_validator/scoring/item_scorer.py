@@ -20,7 +20,6 @@ from hydra_node.protocol.campaigns.unchecked_cases import OTHER_TRANSCRIPT, Unch
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, TopicBoundary
-from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.copies.duplicates import DuplicateIndex
 from hydra_validator.scoring.copies.repeats import Repeats, chance_of_match, keys_of
 from hydra_validator.scoring.encoders import Encoder
@@ -30,8 +29,9 @@ from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
 from hydra_validator.scoring.feature_store import FeatureStore
 from hydra_validator.scoring.labels import LabelChecker, LabelRange, LabelVerdict, TranscriptChecker
-from hydra_validator.scoring.need import Need
-from hydra_validator.scoring.rare_labels import find_indistinct
+from hydra_validator.scoring.need import NeedEstimator
+from hydra_validator.scoring.prompt_answers import Authorship
+from hydra_validator.scoring.rare_labels import reject_rare_labels
 from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
 
 Reasons = NDArray[np.object_]
@@ -51,7 +51,7 @@ class ScoredItems(NamedTuple):
     novelty: Values
 
 
-class Scorer:
+class ItemScorer:
     """Scores submissions in commit order, since a copy belongs to the first."""
 
     def __init__(
@@ -97,7 +97,7 @@ class Scorer:
         self.label_range = LabelRange.fit(view, items)
 
         # Needed?
-        self.need = Need(reference, classes)
+        self.need = NeedEstimator(reference, classes)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Return the rows of well-formed items, for `score`."""
@@ -220,7 +220,7 @@ class Scorer:
         if self.labels and not rows.rare.all():
             verdicts, is_distrusted = self.labels.judge(rows, is_invited=is_invited)
         if rows.rare.any() and (is_distrusted or not is_invited):
-            indistinct = find_indistinct(self.sample, rows, is_distrusted=is_distrusted)
+            indistinct = reject_rare_labels(self.sample, rows, is_distrusted=is_distrusted)
             verdicts[indistinct] = LabelVerdict.REJECTED
             # Nothing speaks against the label of the only covered class. Keeping it would tilt the data further.
             if self.labels is None and indistinct.mean() > _UNRELIABLE:
@@ -240,8 +240,8 @@ class Scorer:
         return np.asarray(is_gibberish | ~(rows.rare | unreadable | is_invited))
 
 
-class UnreadScorer:
-    """Takes the place of both the encoder and the `Scorer`.
+class SmallReferenceScorer:
+    """Takes the place of both the encoder and the `ItemScorer`.
 
     Attributes:
         seen: The digests of the contents of the reference and of the accepted items.
@@ -296,7 +296,7 @@ class UnreadScorer:
         if self.recordings and rows:
             copies, _ = self.recordings.find(rows)
             reasons[copies] = rule.NEAR_DUPLICATE
-            reasons[coherence.blank_clips(self.recordings.reference, rows)] = rule.INCOHERENT
+            reasons[coherence.reject_blank_clips(self.recordings.reference, rows)] = rule.INCOHERENT
         return reasons
 
 
@@ -319,19 +319,19 @@ def _fit_labels(encoder: Encoder, reference: Rows) -> LabelChecker:
     return LabelChecker(reference)
 
 
-def _signals(encoder: Encoder, unreadable_languages: Sequence[str]) -> list[tuple[str, Signal]]:
+def _signals(encoder: Encoder, unreadable: Sequence[str]) -> list[tuple[str, Signal]]:
     """Return the signals that suit a campaign's kind of data, each with the reason that it gives."""
     if isinstance(encoder, SpeechEncoder):
-        return [(rule.INCOHERENT, coherence.blank_clips)]
+        return [(rule.INCOHERENT, coherence.reject_blank_clips)]
     if encoder.view.is_picture:
-        return [(rule.INCOHERENT, coherence.blank_photos)]
+        return [(rule.INCOHERENT, coherence.reject_blank_photos)]
     if isinstance(encoder, ImageEncoder):
-        return [(rule.INCOHERENT, coherence.noisy_pixels)]
+        return [(rule.INCOHERENT, coherence.reject_noisy_pixels)]
     if isinstance(encoder, TableEncoder):
-        return [(rule.INCOHERENT, partial(coherence.shuffled_rows, categories=len(encoder.categories)))]
+        return [(rule.INCOHERENT, partial(coherence.reject_shuffled_rows, categories=len(encoder.categories)))]
     signals: list[tuple[str, Signal]] = []
     if encoder.view.has_replies:
-        signals.append((rule.REPLY_MISMATCH, partial(coherence.unfitting_replies, unreadable=unreadable_languages)))
+        signals.append((rule.REPLY_MISMATCH, partial(coherence.reject_unrelated_replies, unreadable=unreadable)))
     if encoder.models.language is not None:
-        signals.append((rule.INCOHERENT, coherence.word_salad))
+        signals.append((rule.INCOHERENT, coherence.reject_word_salad))
     return signals

@@ -50,7 +50,7 @@ class _Failure(NamedTuple):
     retry_at: float
 
 
-class Workers:
+class SandboxScheduler:
     """Decides when a computation may start, and runs it in a sandbox.
 
     A *trial* is work for a job that pays this validator nothing yet. Trials take turns, and take no memory while paid

@@ -22,9 +22,10 @@ from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission
 from hydra_node.session.recovery import Cause, cause_of
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_validator.campaign.sandboxed import Scoring, StoredSubmission
+from hydra_validator.campaign.sandboxed import SandboxedScoring, StoredSubmission
 from hydra_validator.committee.judge import Services
 from hydra_validator.committee.retention import job_folder
+from hydra_validator.watch import ChainMonitor
 
 MIN_IDLE_SECONDS = 60.0
 IDLE_FACTOR = 20
@@ -72,7 +73,7 @@ class CheckLog:
 
 
 @dataclass
-class Checker:
+class ArrivalChecker:
     """Checks the submissions of one campaign.
 
     Attributes:
@@ -82,8 +83,8 @@ class Checker:
         failures: How often a sandbox has failed on the submission with each ID.
     """
 
-    services: Services
-    scoring: Scoring
+    watch: ChainMonitor
+    scoring: SandboxedScoring
     log: CheckLog
     arrived: Callable[[], list[StoredSubmission]]
     has_closed: Callable[[], bool]
@@ -100,7 +101,7 @@ class Checker:
         Raises:
             CouldNotCheckError: The sandbox has failed. A submission is skipped once it has caused that a few times.
         """
-        workers = self.services.workers
+        scheduler = self.scoring.scheduler
         seen: set[int] = set()
         idle_seconds = MIN_IDLE_SECONDS
 
@@ -109,12 +110,12 @@ class Checker:
             return [each for each in arrived if self.failures[each.id] < MAX_FAILURES]
 
         def is_over() -> bool:
-            return time.monotonic() > idle_until or workers.is_memory_wanted or self.has_closed()
+            return time.monotonic() > idle_until or scheduler.is_memory_wanted or self.has_closed()
 
         async with self.scoring.checking() as check:
             while waiting := unseen():
                 for submission in waiting:
-                    if workers.is_memory_wanted:
+                    if scheduler.is_memory_wanted:
                         return
                     is_due, started = self._is_due(submission), time.monotonic()
                     try:
@@ -129,7 +130,7 @@ class Checker:
                     else:
                         idle_seconds += IDLE_FACTOR * (time.monotonic() - started)
                 idle_until = time.monotonic() + idle_seconds
-                await self.services.watch.until(lambda: is_over() or unseen())
+                await self.watch.until(lambda: is_over() or unseen())
 
     def _is_due(self, submission: StoredSubmission) -> bool:
         return self.checked.get(submission.id) != submission.cid and self.failures[submission.id] < MAX_FAILURES

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_validator.committee import workers
-from hydra_validator.committee.workers import Workers
+from hydra_validator.committee import scheduler
+from hydra_validator.committee.scheduler import SandboxScheduler
 from tests.support.sandbox import crash, process_id
 
 
@@ -35,7 +35,7 @@ async def passes(admission: AbstractAsyncContextManager[None]) -> None:
 
 
 async def test_a_flood_of_trials_runs_one_at_a_time_beside_accepted_work() -> None:
-    pool, work = Workers(), Work()
+    pool, work = SandboxScheduler(), Work()
     trials = [work.start(pool.trial()) for _ in range(200)]
     await passes(pool.paid())
     assert len(work.started) == 1
@@ -47,7 +47,7 @@ async def test_a_flood_of_trials_runs_one_at_a_time_beside_accepted_work() -> No
 
 
 async def test_memory_stays_reserved_until_its_work_ends() -> None:
-    pool, work = Workers(), Work()
+    pool, work = SandboxScheduler(), Work()
     large = [work.start(pool.paid(pool.memory * 2 // 3)) for _ in range(2)]
     await passes(pool.paid(pool.memory // 3))
     assert len(work.started) == 1
@@ -56,8 +56,8 @@ async def test_memory_stays_reserved_until_its_work_ends() -> None:
 
 
 async def test_trials_that_never_end_or_wait_for_memory_delay_others_by_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workers, "TURN_SECONDS", 0.01)
-    pool, work = Workers(), Work()
+    monkeypatch.setattr(scheduler, "TURN_SECONDS", 0.01)
+    pool, work = SandboxScheduler(), Work()
     large = [work.start(pool.trial(pool.memory * 2 // 3)) for _ in range(3)]
     await passes(pool.trial(1))
     assert len(work.started) == 1
@@ -66,8 +66,8 @@ async def test_trials_that_never_end_or_wait_for_memory_delay_others_by_a_turn(m
 
 
 async def test_trials_take_no_memory_that_paid_work_is_waiting_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workers, "TURN_SECONDS", 0)
-    pool, work = Workers(), Work()
+    monkeypatch.setattr(scheduler, "TURN_SECONDS", 0)
+    pool, work = SandboxScheduler(), Work()
     first = work.start(pool.trial(pool.memory // 3), "first")
     paid = work.start(pool.paid(pool.memory), "paid")
     second = work.start(pool.trial(pool.memory // 3), "second")
@@ -78,7 +78,7 @@ async def test_trials_take_no_memory_that_paid_work_is_waiting_for(monkeypatch: 
 
 
 async def test_an_input_that_crashed_is_not_run_again_at_once_but_others_are() -> None:
-    pool = Workers()
+    pool = SandboxScheduler()
     calls: list[partial] = [partial(crash), partial(process_id)]
     for call in calls:
         with pytest.raises(CouldNotCheckError, match="could not check a graph: its process ended"):

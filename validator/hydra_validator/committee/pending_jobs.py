@@ -11,7 +11,7 @@ from hydra_node.system import filesystem
 from hydra_validator.committee.judge import Services, deployment_folder
 
 
-class Agenda:
+class PendingJobs:
     """The jobs for which one duty is unfinished, each with the chain time from which it is due. For a single task.
 
     Every running job enters it. One that opened and ended while the validator was offline has left nothing to do.
