@@ -261,10 +261,8 @@ def run_trial(policy: CampaignPolicy) -> float:
 def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, cache: str) -> CampaignScore:
     """Score submissions, which are in the order of their commits, with the `FeatureStore` in the folder `cache`."""
     with PipedClient() as ipfs:
-        reference = load_reference(ipfs, policy)
-        options = _scorer_options(ipfs, policy, reference, cache)
         submissions = (_load(ipfs, policy.view, each) for each in stored)
-        return score_campaign(reference, submissions, policy.view, seed=seed, **options)
+        return score_campaign(submissions=submissions, seed=seed, **_scorer_options(ipfs, policy, cache))
 
 
 def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures: bool) -> CheckedSubmission:
@@ -297,9 +295,7 @@ class _CheckerState:
     def __init__(self, policy: bytes, cache: str) -> None:
         self.ipfs = PipedClient()
         self.policy = CampaignPolicy.from_bytes(policy)
-        reference = load_reference(self.ipfs, self.policy)
-        options = _scorer_options(self.ipfs, self.policy, reference, cache)
-        self.scorer = CampaignScorer(reference, self.policy.view, seed=0, **options)
+        self.scorer = CampaignScorer(seed=0, **_scorer_options(self.ipfs, self.policy, cache))
 
     def measure(self, found: Sequence[items.Item], scored: SubmissionScore) -> dict[int, ClipMeasures]:
         """Return the measures of a submission's well-formed recordings, by their places."""
@@ -321,11 +317,12 @@ class _CheckerState:
 _checker_state = cache(_CheckerState)
 
 
-def _scorer_options(
-    ipfs: IpfsClient, policy: CampaignPolicy, reference: Sequence[items.Item], cache: str
-) -> dict[str, Any]:
-    """Return the arguments of `CampaignScorer` that a policy determines."""
+def _scorer_options(ipfs: IpfsClient, policy: CampaignPolicy, cache: str) -> dict[str, Any]:
+    """Return all arguments of `CampaignScorer` but the seed, and fetch the files that they need."""
+    reference = load_reference(ipfs, policy)
     return {
+        "reference": reference,
+        "view": policy.view,
         # A scorer that cannot learn from its reference runs no model, and then need not even import torch.
         "models": NO_MODELS if is_reference_too_small(policy.view, reference) else load_models(ipfs, policy),
         "wants": policy.wants,

@@ -58,6 +58,7 @@ class AnomalyDetector:
         to_core = np.where(in_core[:, None], to_core[:, 1:], to_core[:, :-1])
         to_nearest = nearest(features, features, 1, leave_one_out=True)
         self.usual: Integers = np.stack([_total(to_nearest), _total(to_core), isolation])
+        self.unfamiliar = percentile(self._combine(self.usual), _UNFAMILIAR_PERCENTILE)
 
     def score(self, features: Features) -> Integers:
         """Return the anomaly score (n,) of each row, which is about 0 for a typical one."""
@@ -65,11 +66,6 @@ class AnomalyDetector:
         to_nearest = nearest(features, self.features, 1)
         to_core = nearest(features, self.core, _NEIGHBORS)
         return self._combine(np.stack([_total(to_nearest), _total(to_core), isolation]))
-
-    @property
-    def unfamiliar(self) -> float:
-        """The anomaly score above which an item's topic is examined."""
-        return percentile(self._combine(self.usual), _UNFAMILIAR_PERCENTILE)
 
     def _combine(self, measures: Integers) -> Integers:
         """Return the anomaly scores (n,) for these `measures` (3, n)."""

@@ -85,6 +85,8 @@ class LabelChecker:
     def __init__(self, reference: Rows) -> None:
         """Fit on a reference with at least two classes."""
         self.known = reference.take(_from_every_class(reference.labels, _MAX_KNOWN))
+        self._classes = len(np.unique(self.known.labels))
+        self._shortlist = math.isqrt(self._classes)  # a label is supported if it is among this many best classes
         self.width = typical_distance(self.known.features)
         self.precision, scores, one_hot = self._cross_validate(self.known)
         self.usual = LabelAssessment.of(scores, one_hot)
@@ -150,11 +152,6 @@ class LabelChecker:
         precision = invert(_kernel(rows.features, rows.features, self.width) + _REFERENCE_NOISE * np.eye(len(rows)))
         return precision, one_hot - _left_out_errors(precision, one_hot.astype(np.float64)), one_hot
 
-    @property
-    def _shortlist(self) -> int:
-        """How many of the best classes count as supported."""
-        return math.isqrt(len(np.unique(self.known.labels)))
-
     def _contradicted(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Mask:
         sure = percentile(self.usual.confidence, _SURE_PERCENTILE)
         flagged = (alone.confidence >= sure) & (alone.rank > 0)
@@ -165,9 +162,8 @@ class LabelChecker:
 
     def _unsupported(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Mask:
         """Judge apart the items on which the reference is unsure: they are harder, and junk gathers among them."""
-        classes = len(np.unique(self.known.labels))
-        shortlist = self._shortlist
-        flagged, usual_flags = together.rank >= shortlist, self.usual.rank >= shortlist
+        flagged, usual_flags = together.rank >= self._shortlist, self.usual.rank >= self._shortlist
+        junk_rate = 1 - self._shortlist / self._classes
         edges = [percentile(self.usual.confidence, each) for each in (_UNSURE_PERCENTILE, _SURE_PERCENTILE)]
         strata, usual_strata = np.digitize(alone.confidence, edges), np.digitize(self.usual.confidence, edges)
         junk = np.zeros(len(labels), np.bool_)
@@ -176,7 +172,7 @@ class LabelChecker:
             honest_rate = np.maximum(
                 rate(usual_flags[usual_strata == stratum]), self._rates(usual_flags, labels[members])
             )
-            junk[members] = select_junk(together.doubt[members], flagged[members], honest_rate, 1 - shortlist / classes)
+            junk[members] = select_junk(together.doubt[members], flagged[members], honest_rate, junk_rate)
         return junk & (together.rank > 0)
 
     def _rates(self, usual_flags: Mask, labels: Integers) -> Values:
@@ -195,8 +191,7 @@ class TranscriptChecker(LabelChecker):
     """
 
     def _verdicts(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Integers:
-        classes = len(np.unique(self.known.labels))
-        junk_rate = (classes - self._shortlist) / (classes - 1)
+        junk_rate = (self._classes - self._shortlist) / (self._classes - 1)
         usual_rate = self._rates(self.usual.rank >= self._shortlist, labels)
         has_other_takes = np.bincount(labels)[labels] >= _VOUCHING_TAKES
         unaided = np.full(len(labels), _MISHEARD_ALONE)
