@@ -1,8 +1,8 @@
 """Generate the typed contract bindings from the artifacts: `python -m scripts.generate_bindings [--check]`.
 
-Each contract becomes a class, each function a method, and each struct and event a frozen dataclass. Views return
-Python values; other functions return the `Receipt` of the mined transaction. Names are snake_case, with a trailing
-underscore if they are reserved in Python.
+Each contract becomes a class, each function a method, each struct a frozen dataclass, and each event a frozen
+`msgspec.Struct`. Views return Python values; other functions return the `Receipt` of the mined transaction.
+Names are snake_case, with a trailing underscore if they are reserved in Python.
 
 Only what `FUNCTIONS` and `EVENTS` list is generated. Add a name when production code needs it; tests reach the
 other functions through `Contract.view` and `Contract.send`.
@@ -11,7 +11,6 @@ other functions through `Contract.view` and `Contract.send`.
 from __future__ import annotations
 
 import builtins
-import dataclasses
 import itertools
 import keyword
 import re
@@ -118,21 +117,24 @@ def render_structs(entries: Iterable[Entry]) -> str:
 
 
 def render_events(events: Iterable[Entry]) -> str:
-    """Return the source of the module that has a dataclass for each event."""
-    inherited = {field.name for field in dataclasses.fields(ContractEvent)}
+    """Return the source of the module that has a class for each event."""
+    inherited = set(ContractEvent.__struct_fields__)
     classes = []
     for event in sorted(events, key=lambda each: each["name"]):
         own = [param for param in event["inputs"] if param["name"] != "jobId"]
         if hidden := inherited.intersection(field_name(param["name"]) for param in own):
             raise ValueError(f"{event['name']} would hide {hidden} of ContractEvent: rename it in artifacts.field_name")
         base = "ContractEvent" if len(own) == len(event["inputs"]) else "JobEvent"
-        classes.append(_dataclass(f"{event['name']}({base})", own))
+        classes.append(f"class {event['name']}({base}, frozen=True):\n{_fields(own)}")
     return _module("Solidity events.", "\n\n".join(classes))
 
 
-def _dataclass(declaration: str, params: Iterable[Param]) -> str:
-    fields = "".join(f"    {field_name(param['name'])}: {python_type(param, output=True)}\n" for param in params)
-    return f"@dataclass(frozen=True, slots=True)\nclass {declaration}:\n{fields}"
+def _dataclass(name: str, params: Iterable[Param]) -> str:
+    return f"@dataclass(frozen=True, slots=True)\nclass {name}:\n{_fields(params)}"
+
+
+def _fields(params: Iterable[Param]) -> str:
+    return "".join(f"    {field_name(param['name'])}: {python_type(param, output=True)}\n" for param in params)
 
 
 def render_contract(contract: str, functions: list[Entry]) -> str:

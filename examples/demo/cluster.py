@@ -25,7 +25,8 @@ from examples.demo.waiting import wait_until
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
+from hydra_node.chain.contracts.deploy import Funds, deploy, fund
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.client import Rpc

@@ -13,7 +13,7 @@ from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from examples.demo.participants import CRASH_STEP, CRASHING, HOLD_STEP, PARTNER, STEPS, Part, names, playing
 from examples.demo.screen import Screen
 from examples.demo.time_warp import TimeWarp
-from hydra_node.chain.contracts.deploy import Parameters
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.models.exported.script import script_command
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.campaigns.invitations import invitations

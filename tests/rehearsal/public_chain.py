@@ -23,6 +23,7 @@ from hydra_validator.committee.votes import current_schedule
 from tests.support.chain.drand import drand_relay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.faults import HOSTED_FAULTS
+from tests.support.chain.keys import DEPLOYER_KEY
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin
 
 CHAIN_ID = 31338  # not that of a development chain, so that nodes wait for finality as they do in public
@@ -95,7 +96,7 @@ def public_chain(folder: Path, host: str, seed: int) -> Iterator[PublicChain]:
         drand_relay(host=host) as drand,
     ):
         rpc = Rpc(anvil.rpc_url)
-        faucet = Sender(rpc, Wallet.from_key(anvil.deployer_key()), folder / "faucet")
+        faucet = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), folder / "faucet")
         yield PublicChain(rpc, endpoint, drand, HydraToken(rpc, deploy_stablecoin(faucet), faucet))
 
 

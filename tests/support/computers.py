@@ -19,6 +19,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet.chains import ChainSpec, LocalChain, launch
+from tests.support.chain.keys import DEPLOYER_KEY
 
 PASSWORD = "correct horse"
 PATIENCE_SECONDS = 300.0
@@ -115,7 +116,7 @@ class Computers:
         self.folder = folder
         self.chain = chain
         self.rpc = Rpc(chain.rpc_url)
-        self._funder = Sender(self.rpc, Wallet.from_key(chain.deployer_key()), folder / "deployer")
+        self._funder = Sender(self.rpc, Wallet.from_key(DEPLOYER_KEY), folder / "deployer")
         self.deployment = deploy.deploy(self.rpc, self._funder, folder / "deployment.json")
         self.client = ChainClient(self.rpc, self.deployment, self._funder)
         self._computers: list[Computer] = []

@@ -1,6 +1,5 @@
 """Contract events for tests that have no chain."""
 
-import dataclasses
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -21,7 +20,7 @@ LOCATION = {
 
 def make_event(kind: type[E], /, **values: Any) -> E:
     """Return an event with the fields that a test cares about. Its other arguments are None."""
-    unset: dict[str, Any] = {field.name: None for field in dataclasses.fields(kind)}
+    unset: dict[str, Any] = dict.fromkeys(kind.__struct_fields__)
     return kind(**(unset | LOCATION | values))
 
 

@@ -93,13 +93,6 @@ class LocalChain:
     rpc_url: str
     chain_id: int
     child: supervisor.Child
-    mnemonic: str = field(default=DEV_MNEMONIC, repr=False)
-
-    def deployer_key(self) -> bytes:
-        """Return the private key of the first developer account."""
-        from hydra_node.devnet.accounts import dev_accounts
-
-        return bytes(dev_accounts(self.mnemonic, 1)[0].key)
 
     def stop(self) -> None:
         self.child.stop()
@@ -136,7 +129,7 @@ def launch(spec: ChainSpec, log: Path) -> LocalChain:
         if not _is_free(port):  # another program took it while the chain was starting
             raise PortTakenError(port) from None
         raise ChainFailedError(error.what, remedy=error.remedy) from None
-    return LocalChain(url, spec.chain_id, child, spec.mnemonic)
+    return LocalChain(url, spec.chain_id, child)
 
 
 def probe_chain_id(url: str) -> int | None:

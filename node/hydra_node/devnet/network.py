@@ -17,7 +17,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.devnet import chains, network_file, services, workers
 from hydra_node.errors import HydraError
 from hydra_node.system import extras, supervisor
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.filesystem import private_directory, remove, write_private
 from hydra_node.system.spelling import api_class
 
 DEFAULT_PORT = 8545
@@ -129,7 +129,7 @@ class Devnet:
                 raise HydraError(f"the devnet is already running at {url}", remedy=_STOP_FIRST)
             settings.require_extras()
             url = self._chain_up(settings, port)
-            bootstrap = services.peer(self.folder)
+            bootstrap = services.BootstrapPeer(self.folder)
             peer = bootstrap.address() or bootstrap.up(listen or "127.0.0.1:0")
             network_file.write(self.folder, url, (peer,))
             if user:
@@ -156,10 +156,10 @@ class Devnet:
         with self._locked():
             stopped = [
                 workers.down(self.folder),  # first, since they need the chain in order to leave their jobs
-                services.peer(self.folder).down(),
+                services.BootstrapPeer(self.folder).down(),
                 supervisor.stop(self.folder / _CHAIN_RECORD),
             ]
-            network_file.remove(self.folder)
+            remove(self.folder / network_file.NAME)
         return any(stopped)
 
     def status(self) -> DevnetStatus | None:
@@ -177,7 +177,7 @@ class Devnet:
             block_time=settings.block_time,
             rpc=record.details,
             pid=record.process.pid,
-            peer=services.peer(self.folder).address(),
+            peer=services.BootstrapPeer(self.folder).address(),
             workers=workers.running(self.folder),
             deployment=deployment,
             contracts=Deployment.load(deployment).addresses if deployment.exists() else None,

@@ -38,7 +38,3 @@ def read(directory: Path) -> Network | None:
 def write(directory: Path, rpc: str, bootstrap: tuple[str, ...]) -> None:
     network = Network(rpc=rpc, bootstrap=bootstrap)
     filesystem.write_private(filesystem.private_directory(directory) / NAME, network.to_json())
-
-
-def remove(directory: Path) -> None:
-    filesystem.remove(directory / NAME)

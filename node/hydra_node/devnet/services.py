@@ -11,6 +11,7 @@ from hydra_node.system import filesystem, supervisor
 from hydra_node.system.processes import python_command
 
 START_SECONDS = 30.0
+_START = ("-m", "hydra_node", "volunteer", "start", "--no-train", "--foreground", "--json")
 _SHARED_SETTINGS = ("HYDRA_LOG", "HYDRA_TRUSTED_MODELS")
 
 
@@ -22,12 +23,10 @@ class _Serving(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class DevnetService:
-    """A daemon that runs `python -m ARGUMENTS --listen HOST:PORT` and reports its address in a "serving" event."""
+class BootstrapPeer:
+    """The peer through which the nodes of the devnet in `directory` find each other."""
 
     directory: Path
-    name: str
-    arguments: tuple[str, ...]
 
     def up(self, listen: str) -> str:
         """Serve on `listen` and return the address. Port 0 prefers the previous port. Raises ProcessFailedError."""
@@ -54,13 +53,13 @@ class DevnetService:
         return record.details.address if record else None
 
     def _file(self, suffix: str) -> Path:
-        return self.directory / f"{self.name}.{suffix}"
+        return self.directory / f"peer.{suffix}"
 
     def _start(self, wanted: str, listen: str) -> str:
-        command = python_command("-m", *self.arguments, "--listen", listen)
+        command = python_command(*_START, "--data-dir", str(self.directory / "peer"), "--listen", listen)
         # The empty values keep the daemon out of this machine's default network.
         environment = environment_for(self.directory) | {"HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}
-        child = supervisor.start(f"the devnet's {self.name}", command, self._file("log"), environment=environment)
+        child = supervisor.start("the devnet's peer", command, self._file("log"), environment=environment)
         address = str(child.wait_for_event("serving", START_SECONDS)["address"])
         supervisor.PidFile(child.identity, _Serving(address, wanted)).save(self._file("json"))
         filesystem.write_private(self._file("port"), re.findall(r"/tcp/(\d+)", address)[-1].encode())
@@ -73,9 +72,3 @@ def environment_for(home: Path) -> dict[str, str]:
         name: value for name, value in os.environ.items() if name in _SHARED_SETTINGS or not name.startswith("HYDRA_")
     }
     return inherited | {"HYDRA_HOME": str(home)}
-
-
-def peer(directory: Path) -> DevnetService:
-    """Return the bootstrap peer of the devnet in `directory`. Its address is a multiaddr."""
-    start = ("hydra_node", "volunteer", "start", "--no-train", "--foreground")
-    return DevnetService(directory, "peer", (*start, "--data-dir", str(directory / "peer"), "--json"))

@@ -23,6 +23,7 @@ from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, LocalCha
 from tests.support.chain.crashing_sender import CRASH_POINTS, pay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.faults import NETWORK_FAULTS
+from tests.support.chain.keys import DEPLOYER_KEY
 from tests.support.seeds import SEED
 
 SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "10"))
@@ -79,7 +80,7 @@ def test_the_schedules_reach_every_crash_point_and_fault(chain: LocalChain, tmp_
 def schedules(chain: LocalChain, folder: Path) -> Iterator[tuple[Callable[[int], Counter[str]], list[FaultProxy]]]:
     """Yield a function that runs the schedule of a seed, and the two endpoints. Only odd seeds use the second."""
     rpc = Rpc(chain.rpc_url)
-    funder = Sender(rpc, Wallet.from_key(chain.deployer_key()), folder / "funder")
+    funder = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), folder / "funder")
     with FaultProxy(chain.rpc_url, Plan(0, 0.0)) as first, FaultProxy(chain.rpc_url, Plan(0, 0.0)) as second:
 
         def run(seed: int) -> Counter[str]:

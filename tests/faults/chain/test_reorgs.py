@@ -17,6 +17,7 @@ from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, LocalChain, launch
 from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.chain.keys import DEPLOYER_KEY
 from tests.support.seeds import SEED
 
 SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "60")) // 6
@@ -39,7 +40,7 @@ def chain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalChain]:
 def test_transactions_dropped_by_a_reorg_are_rebroadcast(chain: LocalChain, tmp_path: Path) -> None:
     """Run random payments and reorgs. Reproduce a schedule with HYDRA_SEED=seed HYDRA_SCHEDULES=6."""
     rpc = Rpc(chain.rpc_url)
-    funder = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path / "funder")
+    funder = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), tmp_path / "funder")
     dropped = 0
     with FaultProxy(chain.rpc_url, Plan(0, 0.0)) as proxy:
         for seed in range(SEED, SEED + SCHEDULES):

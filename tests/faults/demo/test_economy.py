@@ -28,7 +28,7 @@ from examples.demo.participants import PARTICIPANTS, Actor, Part, names
 from examples.demo.screen import Screen
 from examples.demo.supervision import Participant
 from harness.networks import NamespacesUnavailableError, Switch
-from hydra_node.chain.contracts.deploy import Parameters
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.session import config
 from tests.support.chain.fault_proxy import FaultProxy, Plan

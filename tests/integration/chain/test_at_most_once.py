@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.contracts.deploy import Parameters, deploy
+from hydra_node.chain.contracts.deploy import deploy
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.provider import SEND
@@ -26,6 +27,7 @@ from hydra_node.chain.tx.transactions import (
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, LocalChain, launch
+from tests.support.chain.keys import DEPLOYER_KEY
 from tests.support.chain.network import gift, submit
 from tests.support.chain.rpc import InterceptedRpc
 from tests.support.seeds import SEED
@@ -91,7 +93,7 @@ class World:
         self.folder = folder
         self.wallet = Wallet.create()
         self.gift = gift(Wallet.create().address)
-        Sender(self.rpc, Wallet.from_key(chain.deployer_key()), folder).send(gift(self.wallet.address, 10**18))
+        Sender(self.rpc, Wallet.from_key(DEPLOYER_KEY), folder).send(gift(self.wallet.address, 10**18))
 
     def sender(self, rpc: Rpc | None = None, folder: str = "ours") -> Sender:
         """Return a sender as a new process would create it. It is eager to resend and to raise fees."""

@@ -135,7 +135,7 @@ def test_connect_checks_the_chain_and_the_contracts(network: Network, tmp_path: 
 
 def test_address_without_code_raises(network: Network) -> None:
     nobody = Wallet.create().address
-    deployment = network.deployment.replace(addresses={"HydraToken": nobody})
+    deployment = network.deployment.replace(addresses=network.deployment.addresses | {"HydraToken": nobody})
     with pytest.raises(HydraError, match="no HydraToken at"):
         ChainClient(network.rpc, deployment).token.total_supply()
 

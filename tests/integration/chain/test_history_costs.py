@@ -1,11 +1,11 @@
 """What following the chain costs, in requests and in decoded events, and that the archive changes no answer."""
 
 from collections.abc import Iterator
-from dataclasses import fields
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import fields
 
 from harness import past_jobs
 from hydra_node.chain.bindings import events

@@ -40,6 +40,7 @@ from tests.support.chain.faults import (
     instead,
     replica,
 )
+from tests.support.chain.keys import DEPLOYER_KEY
 from tests.support.chain.network import Account, Network, gift, mining_stopped, submit
 from tests.support.commands import PASSWORD, run_in, started, until
 from tests.support.seeds import SEED
@@ -239,7 +240,7 @@ def test_ganache_numbers_the_logs_of_each_receipt_from_zero(tmp_path: Path) -> N
         pytest.skip(str(missing))
     with chain:
         rpc = Rpc(chain.rpc_url)
-        sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path)
+        sender = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), tmp_path)
         rpc.request("miner_stop")
         submit(sender, emitting(3))
         submit(sender, emitting(2))

@@ -16,13 +16,15 @@ from eth_account import Account
 
 from examples.demo.waiting import wait_until
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.deploy import Funds, Parameters, creation_address, deploy, fund
+from hydra_node.chain.contracts.deploy import Funds, creation_address, deploy, fund
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.contracts.verification import verify
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import (
     ChainFailedError,
     ChainNotInstalledError,
@@ -33,6 +35,7 @@ from hydra_node.devnet.chains import (
 from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from tests.support.chain.backends import BACKENDS
+from tests.support.chain.keys import DEPLOYER_KEY
 from tests.support.chain.rpc import InterceptedRpc
 
 HYDRA = 10**18
@@ -51,14 +54,14 @@ def test_other_users_cannot_read_the_mnemonic(kind: str, tmp_path: Path) -> None
     words = "abandon " * 11 + "about"
     with launch(ChainSpec(kind, mnemonic=words), tmp_path / "chain.log") as chain:
         assert "abandon" not in " ".join(psutil.Process(chain.child.process.pid).cmdline())
-        assert Rpc(chain.rpc_url).w3.eth.get_balance(Wallet.from_key(chain.deployer_key()).address) > 0
+        assert Rpc(chain.rpc_url).w3.eth.get_balance(dev_accounts(words, 1)[0].address) > 0
 
 
 @pytest.mark.parametrize("kind", BACKENDS)
 def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
     with started(kind, tmp_path) as chain:
         rpc = Rpc(chain.rpc_url)
-        sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path / "deployer")
+        sender = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), tmp_path / "deployer")
         deployment = deploy(rpc, sender, tmp_path / "deployment.json", Parameters(supply=1000 * HYDRA))
         assert Deployment.load(tmp_path / "deployment.json") == deployment
         client = ChainClient(rpc, deployment)
@@ -93,7 +96,7 @@ def test_deployment_pipelines_its_transactions(tmp_path: Path) -> None:
 
     with started("embedded", tmp_path, block_time=1) as chain:
         rpc = Watched(chain.rpc_url)
-        sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path / "deployer")
+        sender = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), tmp_path / "deployer")
         deploy(rpc, sender, tmp_path / "deployment.json")
     last = len(rpc.asked) - rpc.asked[::-1].index("eth_sendRawTransaction")
     assert "eth_getTransactionReceipt" not in rpc.asked[:last]
@@ -278,7 +281,7 @@ def test_ganache_executes_a_resent_transaction_once(tmp_path: Path) -> None:
     with started("ganache", tmp_path) as chain:
         receiver = Wallet.create().address
         transfer = {"to": receiver, "value": 1000, "nonce": 0, "gas": 21_000, "gasPrice": 10**10}
-        signed = Account.sign_transaction(transfer | {"chainId": chain.chain_id}, chain.deployer_key())
+        signed = Account.sign_transaction(transfer | {"chainId": chain.chain_id}, DEPLOYER_KEY)
         send = {"jsonrpc": "2.0", "method": "eth_sendRawTransaction", "params": [signed.raw_transaction.to_0x_hex()]}
         answers = requests.post(chain.rpc_url, json=[send | {"id": 1}, send | {"id": 2}], timeout=20).json()
         assert [answer["result"] for answer in answers] == [signed.hash.to_0x_hex()] * 2

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_restart_reuses_the_address_unless_the_port_is_taken(tmp_path: Path) -> None:
-    peer = services.peer(tmp_path)
+    peer = services.BootstrapPeer(tmp_path)
     try:
         address = peer.up("127.0.0.1:0")
         assert peer.down()

@@ -16,6 +16,7 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import LocalChain
+from tests.support.chain.keys import DEPLOYER_KEY
 
 
 @dataclass(frozen=True)
@@ -34,7 +35,7 @@ class Network:
         self.url = chain.rpc_url
         self.rpc = Rpc(chain.rpc_url)
         self._state_dir = state_dir
-        self._funder = Sender(self.rpc, Wallet.from_key(chain.deployer_key()), state_dir)
+        self._funder = Sender(self.rpc, Wallet.from_key(DEPLOYER_KEY), state_dir)
         self.deployment = deploy(self.rpc, self._funder, state_dir / "deployment.json")
         self.treasury = ChainClient(self.rpc, self.deployment, self._funder, with_transfers=True)
 

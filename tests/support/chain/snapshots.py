@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from hydra_node.chain.contracts.deploy import Parameters, deploy
+from hydra_node.chain.contracts.deploy import deploy
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import CHAIN_ID, ChainSpec, LocalChain, launch
+from tests.support.chain.keys import DEPLOYER_KEY
 
 _snapshots: dict[str, TemporaryDirectory[str]] = {}
 
@@ -39,6 +41,6 @@ def _snapshot(parameters: Parameters, chain_id: int) -> TemporaryDirectory[str]:
     spec = ChainSpec("embedded", block_time=0, chain_id=chain_id, data=folder / "chain")
     with launch(spec, folder / "chain.log") as chain, TemporaryDirectory() as outbox:
         rpc = Rpc(chain.rpc_url)
-        sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), Path(outbox))
+        sender = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), Path(outbox))
         deploy(rpc, sender, folder / "deployment.json", parameters)
     return snapshot

@@ -17,7 +17,8 @@ from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient, connect
-from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
+from hydra_node.chain.contracts.deploy import Funds, fund
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender

@@ -21,13 +21,15 @@ from examples.demo.cluster import with_defaults
 from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
+from hydra_node.chain.contracts.deploy import Funds, fund
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet.chains import CHAIN_ID, LocalChain
 from hydra_node.protocol.terms import Offer
+from tests.support.chain.keys import DEPLOYER_KEY
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.paths import ROOT
 from tests.support.progress import stall_timeout
@@ -72,7 +74,7 @@ class World:
 
     def fund(self, *names: str) -> None:
         """Create a keystore for each name and fund it with tokens and ether."""
-        deployer = Sender(self.rpc, Wallet.from_key(self.chain.deployer_key()), self.folder / "deployer")
+        deployer = Sender(self.rpc, Wallet.from_key(DEPLOYER_KEY), self.folder / "deployer")
         grants = {}
         for name in names:
             (self.folder / name).mkdir()

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import MagicMock
 
+import msgspec
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
@@ -114,7 +115,7 @@ def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
 def test_other_sponsors_cannot_crowd_out_an_own_campaign(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "MAX_CAMPAIGNS", 1)
     opened = snapshot().history.find(JobOpened)[0]
-    later = (replace(opened, job_id=2), make_event(CampaignOpened, job_id=2, terms=TERMS))
+    later = (msgspec.structs.replace(opened, job_id=2), make_event(CampaignOpened, job_id=2, terms=TERMS))
     held = Projection(jobs={1: job(sponsor=ADA), 2: job()}, campaigns={1: TERMS, 2: TERMS})
     shown = pages.overview(snapshot(*later, projection=held))["campaigns"]
     assert [(each["number"], each["is_own"]) for each in shown] == [(2, False), (1, True)]

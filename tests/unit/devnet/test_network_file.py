@@ -8,13 +8,10 @@ from hydra_node.devnet import network_file
 from hydra_node.devnet.network_file import InvalidNetworkFileError, Network
 
 
-def test_write_read_and_remove(tmp_path: Path) -> None:
+def test_write_and_read(tmp_path: Path) -> None:
     assert network_file.read(tmp_path) is None
     network_file.write(tmp_path, "http://127.0.0.1:8545", ("a", "b"))
     assert network_file.read(tmp_path) == Network(rpc="http://127.0.0.1:8545", bootstrap=("a", "b"))
-    network_file.remove(tmp_path)
-    network_file.remove(tmp_path)
-    assert network_file.read(tmp_path) is None
 
 
 def test_corrupt_file_is_reported_with_a_remedy(tmp_path: Path) -> None:

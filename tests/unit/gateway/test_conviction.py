@@ -1,6 +1,5 @@
 """Neither the timing of an accusation nor false accusations beside it keep a gateway from tracing its conviction."""
 
-import dataclasses
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -31,7 +30,7 @@ class History(FakeHistory):
     """The events of one job, each in a block of its own."""
 
     def add(self, kind: type[ContractEvent], **values: Any) -> None:
-        blank: dict[str, Any] = {field.name: 0 for field in dataclasses.fields(kind)}
+        blank: dict[str, Any] = dict.fromkeys(kind.__struct_fields__, 0)
         self.emit(kind, **blank | {"job_id": JOB, "block": self.count + 1} | values)
 
     def leave_unconfirmed(self, blocks: int) -> None:

@@ -135,7 +135,7 @@ def test_single_items_of_one_person_leave_submissions_for_the_others(
     monkeypatch.setattr(people_relayer, "wanted_items", lambda *_: 10_000)
     monkeypatch.setattr(people_relayer, "intake_of", lambda *_: IntakeTotals())
     monkeypatch.setattr(people_relayer, "invited_items", lambda *_: Counter())
-    monkeypatch.setattr(people_relayer, "placed_items", lambda *_: 0)
+    monkeypatch.setattr(people_relayer, "queued_items", lambda *_: 0)
     monkeypatch.setattr("hydra_node.gateway.data.relayer.chain_name", lambda _: "chain")
     relayer = PeopleRelayer(MagicMock(directory=tmp_path), MagicMock(), MagicMock(book=MagicMock(count=lambda: 30)))
     monkeypatch.setattr(relayer, "_terms", lambda _: SimpleNamespace(max_submissions=500, max_total_items=20_000))

@@ -1,11 +1,11 @@
 """The base classes of the generated events in `chain.bindings.events`."""
 
-from dataclasses import dataclass
 from typing import TypeVar
 
+import msgspec
 
-@dataclass(frozen=True, slots=True)
-class ContractEvent:
+
+class ContractEvent(msgspec.Struct, frozen=True):
     """A decoded log, identified across reorgs by (`block_hash`, `log_index`). `timestamp` is chain time in seconds."""
 
     block: int
@@ -20,8 +20,7 @@ class ContractEvent:
         return self.block, self.tx_index, self.log_index
 
 
-@dataclass(frozen=True, slots=True)
-class JobEvent(ContractEvent):
+class JobEvent(ContractEvent, frozen=True):
     """An event that concerns one campaign or training job."""
 
     job_id: int

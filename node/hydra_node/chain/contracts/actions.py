@@ -40,11 +40,8 @@ def _approve(client: ChainClient, spender: str, amount: int) -> None:
 
 def transfer(client: ChainClient, receiver: str, amount: int, key: str | None = None) -> None:
     """Send `amount` wei, at most once for an idempotency `key`. Raises `RevertedError`."""
-    require_moved(client.token.transfer(receiver, amount, key=key))
-
-
-def require_moved(receipt: Receipt) -> None:
-    """Raise `TokenRefusedError` if a transfer moved nothing. ERC-20 lets a token return false instead of reverting."""
+    receipt = client.token.transfer(receiver, amount, key=key)
+    # ERC-20 lets a token return false instead of reverting, so only its event shows that anything has moved.
     if not any(isinstance(event, Transfer) for event in receipt.events):
         raise TokenRefusedError(
             "the transfer", "", {}, "the token moved nothing", transaction=f"0x{receipt.tx_hash.hex()}"

@@ -85,6 +85,14 @@ class ChainClient:
         self.deployment = deployment
         self.events = EventLog(rpc, deployment, with_transfers=with_transfers)
         self.sender = sender
+        self.token = self._at(HydraToken)
+        self.stakes = self._at(StakeManager)
+        self.escrow = self._at(JobEscrow)
+        self.submissions = self._at(SubmissionRegistry)
+        self.committees = self._at(Committees)
+        self.training = self._at(TrainingRegistry)
+        self.voting = self._at(Voting)
+        self.settlements = self._at(Settlements)
         self.drand_relays: Sequence[str] = ()  # the public ones
         intervals = intervals_of(deployment, is_hosted=rpc.host_key is not None)
         self.poller = Poller(self._poll, intervals, lambda: len(self.history.rollbacks))
@@ -174,38 +182,6 @@ class ChainClient:
     def min_stakes(self) -> dict[Role, int]:
         """The least stake of each role in wei, read once."""
         return {Role.TRAINER: self.training.min_trainer_stake(), Role.VALIDATOR: self.stakes.min_validator_stake()}
-
-    @cached_property
-    def token(self) -> HydraToken:
-        return self._at(HydraToken)
-
-    @cached_property
-    def stakes(self) -> StakeManager:
-        return self._at(StakeManager)
-
-    @cached_property
-    def escrow(self) -> JobEscrow:
-        return self._at(JobEscrow)
-
-    @cached_property
-    def submissions(self) -> SubmissionRegistry:
-        return self._at(SubmissionRegistry)
-
-    @cached_property
-    def committees(self) -> Committees:
-        return self._at(Committees)
-
-    @cached_property
-    def training(self) -> TrainingRegistry:
-        return self._at(TrainingRegistry)
-
-    @cached_property
-    def voting(self) -> Voting:
-        return self._at(Voting)
-
-    @cached_property
-    def settlements(self) -> Settlements:
-        return self._at(Settlements)
 
     def _at(self, kind: type[C]) -> C:
         address = self.deployment.address(kind.NAME)

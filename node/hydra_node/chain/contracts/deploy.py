@@ -28,8 +28,6 @@ from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
 from hydra_node.errors import HydraError
 from hydra_node.system import release
 
-__all__ = ["Funds", "Parameters", "check_parameters", "creation_address", "deploy", "fund"]
-
 _TOKEN_DECIMALS = range(3, 19)  # so that the smallest fee is above zero, and amounts fit into 96 bits
 # Gas cannot be estimated before a transaction's dependencies are mined, so these are upper bounds.
 _CREATION_GAS = 1_500_000

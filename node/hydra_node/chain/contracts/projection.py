@@ -61,8 +61,7 @@ def projection_of_job(history: EventStore, job_id: int) -> Projection:
 def _project(previous: Projection, new: Sequence[ContractEvent]) -> Projection:
     state = Projection(*(getattr(previous, each.name).copy() for each in fields(Projection)))
     for event in new:
-        for apply in (_job, _campaign, _round):
-            apply(state, event)
+        _apply(state, event)
     return state
 
 
@@ -89,33 +88,29 @@ _PROJECTION = Fold(
 _JOB_PROJECTION = replace(_PROJECTION, kinds=tuple(each for each in _PROJECTION.kinds if issubclass(each, JobEvent)))
 
 
-def _job(state: Projection, event: ContractEvent) -> None:
+def _apply(state: Projection, event: ContractEvent) -> None:
     match event:
-        case events.JobUpdated(job_id=number):
-            state.jobs[number] = event.job
+        case events.JobUpdated():
+            state.jobs[event.job_id] = event.job
         case events.TrainingOpened():
             state.trainings[event.job_id] = event.terms
-        case events.Claimed():
-            state.claimed[event.job_id, event.account] = event.cumulative
-
-
-def _campaign(state: Projection, event: ContractEvent) -> None:
-    match event:
         case events.CampaignOpened():
             state.campaigns[event.job_id] = event.terms
-        case events.Committed():
-            state.submissions[event.submission_id] = SubmissionSummary(
-                event.job_id, event.contributor, item_count=event.item_count
-            )
+        case events.Claimed():
+            state.claimed[event.job_id, event.account] = event.cumulative
+        case events.Committed(submission_id=number):
+            state.submissions[number] = SubmissionSummary(event.job_id, event.contributor, item_count=event.item_count)
         case events.Revealed(submission_id=number):
             state.submissions[number] = replace(state.submissions[number], state=SubmissionState.REVEALED)
         case events.Expired(submission_id=number):
             state.submissions[number] = replace(state.submissions[number], state=SubmissionState.EXPIRED)
         case events.Revoked(submission_id=number):
             state.submissions[number] = replace(state.submissions[number], state=SubmissionState.REVOKED)
+        case _:
+            _apply_to_round(state, event)
 
 
-def _round(state: Projection, event: ContractEvent) -> None:
+def _apply_to_round(state: Projection, event: ContractEvent) -> None:
     rounds = state.rounds
     match event:
         case events.VoteOpened(job_id=number):

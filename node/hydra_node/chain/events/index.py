@@ -17,7 +17,7 @@ import sys
 import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, cast
@@ -269,7 +269,7 @@ class EventIndex:
         names = tuple(sorted(values))
         tables = self._tables_of(kind)
         if names not in tables:
-            unknown = values.keys() - {field.name for field in fields(kind)}
+            unknown = values.keys() - set(kind.__struct_fields__)
             if unknown:
                 raise TypeError(f"{kind.__name__} has no field {', '.join(sorted(unknown))}")
             table: _Table = {}

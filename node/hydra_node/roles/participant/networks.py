@@ -9,9 +9,10 @@ from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.contracts.client import ChainClient, open_endpoint
-from hydra_node.chain.contracts.deploy import Parameters, check_parameters
+from hydra_node.chain.contracts.deploy import check_parameters
 from hydra_node.chain.contracts.deploy import deploy as send
 from hydra_node.chain.contracts.erc20 import read_currency
+from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.contracts.verification import trusted_parties, verify
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.finality import LOCAL_CHAINS

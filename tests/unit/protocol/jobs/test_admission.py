@@ -1,8 +1,8 @@
 """Only peers with a valid binding of key and wallet are admitted."""
 
-from dataclasses import replace
 from typing import Any
 
+import msgspec
 import pytest
 
 from hydra_node.chain.bindings.base import ContractEvent
@@ -63,7 +63,7 @@ def read(*events: ContractEvent) -> JoinedTrainers:
     """Return the enrollment, on which a node that polled after every event agrees with one that has just started."""
     polled: Any = FakeHistory()
     for block, event in enumerate(events):
-        polled.replace_from(block, [replace(event, block=block)], block)
+        polled.replace_from(block, [msgspec.structs.replace(event, block=block)], block)
         enrollment(polled, 7, CHAIN, REGISTRY)
     started: Any = FakeHistory(*polled.all())
     found = enrollment(started, 7, CHAIN, REGISTRY)
@@ -186,6 +186,6 @@ def test_waiting_in_vain_for_the_first_launch_wastes_no_seat(peer: Identity, sec
     events = [bound(peer, ALICE)]
     for attempt in range(MAX_WASTED_OFFERS):
         began = 10_000 * attempt
-        leaving = replace(make_event(TrainerLeft, job_id=7, trainer=ALICE), timestamp=began + seconds)
-        events += [replace(joined(peer, ALICE), timestamp=began), seated(ALICE), leaving]
+        leaving = msgspec.structs.replace(make_event(TrainerLeft, job_id=7, trainer=ALICE), timestamp=began + seconds)
+        events += [msgspec.structs.replace(joined(peer, ALICE), timestamp=began), seated(ALICE), leaving]
     assert read(*events).has_wasted_offers(ALICE) == is_barred

@@ -79,7 +79,7 @@ async def test_a_submission_that_a_reorg_renumbered_is_revealed(
     client.command = str
     client.poller = fast_poller()
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: MagicMock(ended_at=0))
-    monkeypatch.setattr(submit, "has_place", lambda *_: True)
+    monkeypatch.setattr(submit, "is_queued", lambda *_: True)
     monkeypatch.setattr(submit, "reveal_deadline", lambda *_: 20)
     monkeypatch.setattr(submit, "wait_until_held", AsyncMock())
     monkeypatch.setattr(submit, "campaign_terms", MagicMock())

@@ -3,6 +3,7 @@
 from collections import Counter
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from hydra_node.chain.bindings.events import TrainerJoined
@@ -15,7 +16,7 @@ from tests.support.events import make_event
 def enrolled(seed: int, **joined_at: int) -> JoinedTrainers:
     event = make_event(TrainerJoined, job_id=1, trainer="", peer_key=b"")
     joins = {
-        wallet: replace(event, trainer=wallet, timestamp=time, block_hash=seed.to_bytes(32))
+        wallet: msgspec.structs.replace(event, trainer=wallet, timestamp=time, block_hash=seed.to_bytes(32))
         for wallet, time in joined_at.items()
     }
     return JoinedTrainers(wallets={f"peer of {wallet}": wallet for wallet in joins}, first_joins=joins)
