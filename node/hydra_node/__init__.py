@@ -73,8 +73,8 @@ if TYPE_CHECKING:
     from hydra_node.roles.participant.account import Transaction as Transaction
     from hydra_node.roles.participant.computers import Computer as Computer
     from hydra_node.roles.participant.computers import ComputerState as ComputerState
-    from hydra_node.roles.participant.diagnosis import Finding as Finding
-    from hydra_node.roles.participant.listing import Summary as Summary
+    from hydra_node.roles.participant.diagnostics import Finding as Finding
+    from hydra_node.roles.participant.listing import JobListing as JobListing
     from hydra_node.roles.participant.status import CampaignStatus as CampaignStatus
     from hydra_node.roles.participant.status import JobStatus as JobStatus
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest

@@ -192,7 +192,7 @@ def test_a_whole_class_joins_at_once(host: Hosted) -> None:
 
     def join(number: int) -> int:
         wallet = Wallet.create()
-        _, chain = membership.apply(link, wallet, f"pupil {number}")
+        _, chain = membership.apply_for_membership(link, wallet, f"pupil {number}")
         return chain.token.balance_of(wallet.for_host(link.host_key).address)
 
     with ThreadPoolExecutor(70) as pool:

@@ -21,7 +21,7 @@ from hydra_node.hosting.network import PersonStatus
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.job_files import load_spec
-from hydra_node.roles.participant.datasets import with_peers
+from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.session.config import config_file
 from tests.support.hosting import Hosted, hosted
 
@@ -69,7 +69,7 @@ def models_of(host: Hosted, job: int) -> tuple[FlatModel, Saboteur]:
         program = open_program(ipfs, load_spec(session.reader, ipfs, job)[0])
         return FlatModel.of(program), Saboteur.of(program)
 
-    return with_peers(session, load, session.signer)
+    return run_with_peers(session, load, session.signer)
 
 
 async def lend(person: ScriptedPerson, key: int, model: FlatModel) -> NoReturn:

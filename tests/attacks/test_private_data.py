@@ -32,7 +32,7 @@ from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import load_spec, swarm_id
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.roles.contributor.submit import new_opening
-from hydra_node.roles.participant.datasets import with_peers
+from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.runner.journal import protocol_of
 from hydra_node.session import peer_key
 from hydra_node.session.node import WalletNode
@@ -231,7 +231,7 @@ def test_naming_a_submission_in_a_campaign_of_ones_own_gets_nothing(group: Group
     terms = campaign_terms(chain.history, 1)
 
     def open_with(policy: CampaignPolicy) -> int:
-        cid = with_peers(eve.session, lambda ipfs: ipfs.add(policy.canonical_bytes()))
+        cid = run_with_peers(eve.session, lambda ipfs: ipfs.add(policy.canonical_bytes()))
         offer = replace(lifecycle.opening_event(chain.history, 1).terms, spec_hash=policy.digest(), spec_cid=str(cid))
         return actions.open_job(chain, offer, terms)
 
@@ -273,13 +273,13 @@ def test_a_reference_of_submissions_is_shown_to_nobody(group: Group) -> None:
 def test_only_seated_trainers_get_a_jobs_samples(group: Group, tmp_path: Path) -> None:
     sam, eve = group.sam, group.eve
     job = sam.create_job(JobRequest(model="mlp", data="campaign:1", training=TrainingOptions(steps=20)))
-    spec, terms = with_peers(sam.session, lambda ipfs: load_spec(sam.session.reader, ipfs, job.number))
+    spec, terms = run_with_peers(sam.session, lambda ipfs: load_spec(sam.session.reader, ipfs, job.number))
     _, *samples = WalletNode(sam.session).block_store().walk(Cid.parse(spec.dataset))
 
     # Eve applies for a seat, which she does not get while she runs no trainer. She also opens the same job herself.
     chain = eve.session.signer
-    with_peers(eve.session, lambda ipfs: load_spec(chain, ipfs, job.number))
-    with_peers(eve.session, lambda ipfs: ipfs.pin(Cid.parse(spec.program)))
+    run_with_peers(eve.session, lambda ipfs: load_spec(chain, ipfs, job.number))
+    run_with_peers(eve.session, lambda ipfs: ipfs.pin(Cid.parse(spec.program)))
     registration.stake_up_to(chain, terms.stake)
     registration.join(chain, peer_key.wallet_identity(chain), job.number)
     copy = actions.open_job(chain, lifecycle.opening_event(chain.history, job.number).terms, terms)

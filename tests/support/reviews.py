@@ -23,7 +23,7 @@ from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.submissions import apply_review
 from tests.support.events import FakeHistory
 from tests.support.ipfs.files import import_file
@@ -58,7 +58,7 @@ def account(number: int) -> str:
 
 
 def deliver(
-    ledger: ReviewStore,
+    ledger: ReviewLedger,
     source: Path,
     *submissions: str,
     campaign: int = 1,
@@ -101,7 +101,7 @@ def deliver(
     return delivery
 
 
-def score(ledger: ReviewStore, *submissions: str, campaign: int = 1) -> None:
+def score(ledger: ReviewLedger, *submissions: str, campaign: int = 1) -> None:
     """Add the final scores of submissions that are marked as for `deliver`."""
     scored = [
         {
@@ -117,7 +117,7 @@ def score(ledger: ReviewStore, *submissions: str, campaign: int = 1) -> None:
     intake.add_scores(ledger, campaign, Scores.read({"rule": "", "reasons": _REASONS, "submissions": scored}))
 
 
-def select(delivery: Delivery, ledger: ReviewStore) -> tuple[Manifest, Counter[str]]:
+def select(delivery: Delivery, ledger: ReviewLedger) -> tuple[Manifest, Counter[str]]:
     """Return the manifest of what a review keeps, and the reasons for which it leaves other items out."""
     empty = Manifest(columns=delivery.columns, license="", rule="", entries=())
     return apply_review(ledger, delivery.campaign, range(2**63), empty)

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 import typer
 
 from hydra_node.cli.console import entry
-from hydra_node.cli.console.groups import Commands, Group
 from hydra_node.cli.console.help import first_sentence
+from hydra_node.cli.console.typer_adapter import Commands, Group
 from hydra_node.system.allocator import without_garbage_collection
 
 _MODULES = {"": ("dashboard", "gateway", "network", "tokens", "train"), "job": ("job_create", "job_list", "job")}

@@ -12,7 +12,7 @@ from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.contributor import workflow
 from hydra_node.roles.participant.status import CampaignStatus, campaign_status
-from hydra_node.roles.sponsor.campaigns import follow, inviting
+from hydra_node.roles.sponsor.campaigns import follow, invitations
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.system.options import require_type
 from hydra_node.system.spelling import api_class
@@ -70,7 +70,7 @@ class Campaign(EscrowHandle[Dataset]):
             HydraError: The campaign has closed or is somebody else's, its budget does not cover the items, or the
                 address already has an invitation.
         """
-        return inviting.invite_one(self._session, self.number, address, max_items, gateway)
+        return invitations.invite_one(self._session, self.number, address, max_items, gateway)
 
     def invite_group(self, count: int, *, max_items: int | None = None, gateway: str = "") -> list[CampaignInvitation]:
         """Make a link for each of `count` people, up to 100, as `invite` does.
@@ -78,7 +78,7 @@ class Campaign(EscrowHandle[Dataset]):
         By default they share equally what the budget still covers. If the campaign admits strangers, one more such
         share is left for those. Nobody gets more items than the campaign has prompts.
         """
-        return inviting.invite_group(self._session, self.number, count, max_items, gateway)
+        return invitations.invite_group(self._session, self.number, count, max_items, gateway)
 
     def revoke_invitation(self, key: str) -> None:
         """Revoke the invitation with this key or for this address. Raises HydraError if it has been used."""

@@ -19,7 +19,7 @@ from hydra_node.events import Departure, Deployed, Listener, ModelExported, Netw
 from hydra_node.roles.participant import account, listing
 from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
 from hydra_node.roles.participant.computers import Computer, fetch_computers
-from hydra_node.roles.participant.listing import Summary
+from hydra_node.roles.participant.listing import JobListing
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from hydra_node.devnet.network import Devnet
     from hydra_node.evaluation.results import Outcome
     from hydra_node.roles.contributor.status import SubmissionStatus
-    from hydra_node.roles.participant.diagnosis import Finding
-    from hydra_node.roles.sponsor.campaigns.names import Source
+    from hydra_node.roles.participant.diagnostics import Finding
+    from hydra_node.roles.sponsor.campaigns.data_sources import Source
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
     from hydra_node.roles.sponsor.jobs.request import JobRequest
 
@@ -100,7 +100,7 @@ class Client:
 
     def diagnose(self) -> list[Finding]:
         """Check the disk, arithmetic, wallets, chain, clock, balances, port and peers. This needs no password."""
-        from hydra_node.roles.participant.diagnosis import diagnose
+        from hydra_node.roles.participant.diagnostics import diagnose
 
         return diagnose(self.session)
 
@@ -321,7 +321,7 @@ class Client:
         """
         from hydra_node.client.jobs import Job
         from hydra_node.datasets.readers import ReadOptions
-        from hydra_node.roles.sponsor.jobs import evaluating
+        from hydra_node.roles.sponsor.jobs.evaluate import evaluate_models
 
         named: list[int | Path] = []
         for each in models:
@@ -330,11 +330,11 @@ class Client:
                 named.append(Path(each).expanduser())
             else:
                 named.append(each.number if isinstance(each, Job) else int(each))
-        return evaluating.evaluate(self.session, named, test, group_by, columns or ReadOptions())
+        return evaluate_models(self.session, named, test, group_by, columns or ReadOptions())
 
-    def jobs(self) -> list[Summary]:
+    def jobs(self) -> list[JobListing]:
         """List the chain's training jobs, oldest first."""
-        return listing.summaries(self.session, Kind.TRAINING)
+        return listing.list_jobs(self.session, Kind.TRAINING)
 
     @extras.explained()
     def train(
@@ -409,9 +409,9 @@ class Client:
         listing.require_job(self.session.reader, number, Kind.CAMPAIGN)
         return Campaign(self.session, number)
 
-    def campaigns(self) -> list[Summary]:
+    def campaigns(self) -> list[JobListing]:
         """List the chain's campaigns, oldest first."""
-        return listing.summaries(self.session, Kind.CAMPAIGN)
+        return listing.list_jobs(self.session, Kind.CAMPAIGN)
 
     def submission(self, number: int) -> Submission:
         """Return one of the wallet's submissions. Raises NoSuchJobError."""
@@ -439,9 +439,11 @@ class Client:
         from hydra_node.client.datasets import Dataset
         from hydra_node.datasets.readers import ReadOptions
         from hydra_node.roles.participant import datasets
-        from hydra_node.roles.sponsor.campaigns import names
+        from hydra_node.roles.sponsor.campaigns import data_sources
 
-        cid = datasets.create(self.session, names.resolve(self.session, source), columns or ReadOptions(), license_name)
+        cid = datasets.create(
+            self.session, data_sources.resolve(self.session, source), columns or ReadOptions(), license_name
+        )
         return Dataset(self.session, cid)
 
     def dataset(self, cid: str) -> Dataset:
@@ -451,9 +453,9 @@ class Client:
         return Dataset(self.session, self._resolve(cid))
 
     def _resolve(self, name: str) -> str:
-        from hydra_node.roles.sponsor.campaigns import names
+        from hydra_node.roles.sponsor.campaigns import data_sources
 
-        return str(names.look_up(self.session, name))
+        return str(data_sources.look_up(self.session, name))
 
     def _require_permission_to_sponsor(self) -> None:
         """Ask a host first, so that a member who may not sponsor is not even told to install the `sponsor` extra."""

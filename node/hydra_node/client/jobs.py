@@ -76,7 +76,7 @@ class Job(EscrowHandle["Job"]):
         return verify_job(self._session, self.number, accuse=accuse, threads=threads, ray=ray)
 
     async def _follow(self, report: Listener) -> Job:
-        from hydra_node.roles.sponsor.jobs.follow import ModelDelivery, resume
+        from hydra_node.roles.sponsor.jobs.follow import ModelExporter, resume
 
-        await resume(self._session, report, self.number, ModelDelivery(self._session))
+        await resume(self._session, report, self.number, ModelExporter(self._session))
         return self

@@ -32,7 +32,7 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import NoModelError, pin_model
-from hydra_node.roles.contributor.submit import reveal_due
+from hydra_node.roles.contributor.submit import reveal_due_submissions
 from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset, keep_review_current
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
@@ -239,7 +239,7 @@ class Duties:
         try:
             if duty.role is Involvement.CONTRIBUTOR and duty.job in self._attended():
                 if not ended and self._client.sender is not None:
-                    await asyncio.to_thread(reveal_due, self._host, self._client, duty.job, HEAD_START)
+                    await asyncio.to_thread(reveal_due_submissions, self._host, self._client, duty.job, HEAD_START)
             elif not ended:
                 await self._serve(duty)
             elif duty.role is Involvement.SPONSOR or self._client.sender is not None:
@@ -268,7 +268,7 @@ class Duties:
         if client.sender is None:
             return
         if duty.role is Involvement.CONTRIBUTOR:
-            await asyncio.to_thread(reveal_due, self._host, client, duty.job)
+            await asyncio.to_thread(reveal_due_submissions, self._host, client, duty.job)
         elif duty.role is Involvement.TRAINER:
             await self._claim(duty.job)
         # Validators advance a job, so only its expiry is left to this wallet.
@@ -277,7 +277,7 @@ class Duties:
 
     async def _track(self, job: int) -> None:
         """Keep and measure a sponsored job's checkpoints until it ends."""
-        from hydra_node.roles.sponsor.jobs.checkpoints.tracking import CurveTracker  # imports the kernels
+        from hydra_node.roles.sponsor.jobs.checkpoints.tracker import CurveTracker  # imports the kernels
 
         try:
             tracker = await asyncio.to_thread(CurveTracker.of, self._client, self._host, self._config.home, job)

@@ -39,7 +39,7 @@ def start_training(
     confinement.warn_of_shortfall(session.note)
     former_rpc = session.config.rpc
     if link:
-        networks.adopt(session, link, rpc, replace=False, name=name)
+        networks.configure_network(session, link, rpc, replace=False, name=name)
     elif name:
         raise InvalidOptionError("--name needs a link", remedy="remove it")
     elif rpc:

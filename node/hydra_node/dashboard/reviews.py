@@ -12,8 +12,8 @@ from aiohttp import web
 from hydra_node.datasets.campaign_manifest import correctable_columns
 from hydra_node.roles.sponsor.campaigns.review import display
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ItemVerdict, ReviewStore
-from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, Screen, unscreened
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ItemVerdict, ReviewLedger
+from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, ScreeningKind, unscreened
 from hydra_node.roles.sponsor.campaigns.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
 from hydra_node.web.server import json_response, parse_query, read_json
 
@@ -47,7 +47,7 @@ class ReviewApi:
     `on_change` is called with a campaign's number after each decision about it. It may block.
     """
 
-    ledger: ReviewStore
+    ledger: ReviewLedger
     wallets: Callable[[], Container[str]]
     names: Callable[[], Mapping[str, str]]
     on_change: Callable[[int], None] = lambda _campaign: None
@@ -95,7 +95,7 @@ class ReviewApi:
             "has_recordings": delivery.has_recordings,
             "classes": {name: column.names for name, column in correctable_columns(delivery.columns).items()},
             "page_size": PAGE_ITEMS,
-            "unmoderated": len(unscreened(delivery, self.ledger, Screen.MODERATION)),
+            "unmoderated": len(unscreened(delivery, self.ledger, ScreeningKind.MODERATION)),
             "limits": LIMITS if delivery.has_texts else "only texts are checked for hate speech and threats",
         }
 
@@ -112,7 +112,10 @@ def _apply(review: Review, change: _Change) -> None:
 
 
 def _submission(submission: ReviewedSubmission) -> dict[str, Any]:
-    return asdict(submission) | {"paid_wei": str(submission.paid_wei), "reasons": display.visible(submission.reasons)}
+    return asdict(submission) | {
+        "paid_wei": str(submission.paid_wei),
+        "reasons": display.escape_invisible(submission.reasons),
+    }
 
 
 def _item(delivery: Delivery, item: ReviewedItem) -> dict[str, Any]:

@@ -27,7 +27,7 @@ from hydra_node.gateway.server import listen_url, load_certificate
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.p2p.host import parse_listen
 from hydra_node.roles.participant.withdrawals import network_name
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.system import filesystem
@@ -71,7 +71,7 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             watcher = stack.enter_context(contextlib.closing(ChainWatcher(chain, host.ipfs, wallets, home)))
             runner = TaskRunner(folder, session.config.environment())
             stack.enter_context(runner.running())
-            reviews = ReviewApi(ReviewStore.of(home, chain), wallets, watcher.names, runner.expire)
+            reviews = ReviewApi(ReviewLedger.of(home, chain), wallets, watcher.names, runner.expire)
             server = Dashboard(client, watcher, runner, reviews, key)
             async with server.running(address, port, tls) as chosen:
                 url = f"{listen_url(address, chosen, secure=tls is not None)}#key={key}"

@@ -16,7 +16,7 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting
 from hydra_node.evaluation.results import Assessment, Outcome
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.web.cache import CachedDocument, DocumentCache
@@ -47,7 +47,7 @@ class ChainView:
     load: Callable[..., CachedDocument[Any]]
     wallets: Mapping[str, str]
     names: Mapping[str, str]
-    reviews: ReviewStore
+    reviews: ReviewLedger
     run_of: Callable[[int], RunFolder]
     outcome_of: Callable[[str], Outcome | None]
     assessment_of: Callable[[str], Assessment | None]
@@ -103,7 +103,7 @@ class ChainWatcher:
                 load=self._listed.load if overview else self._viewed.load,
                 wallets=self._wallets(),
                 names=self.names(),
-                reviews=ReviewStore.of(self._home, client),
+                reviews=ReviewLedger.of(self._home, client),
                 run_of=self._run_of,
                 outcome_of=partial(records.load_outcome, self._home),
                 assessment_of=partial(records.load_assessment, self._home),

@@ -37,7 +37,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.roles.participant.computers import keep_host_informed
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.trainer.agent import BannedError
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.node import WalletNode
@@ -152,7 +152,7 @@ def run_gateway(
                 routes += PublicDataApi(await stack.enter_async_context(budgeted.running())).routes()
             else:
                 relayer = await stack.enter_async_context(PeopleRelayer(host, chain, people).running())
-                listening = ListeningApi(host, chain, ReviewStore.of(node.folder, chain), people.book)
+                listening = ListeningApi(host, chain, ReviewLedger.of(node.folder, chain), people.book)
                 await stack.enter_async_context(
                     in_background(listening.run(), keep_host_informed(session.endpoint(), tabs.describe))
                 )

@@ -1,7 +1,7 @@
 """Makes the errors of the Python API name arguments, such as `max_length`, where their message has a flag.
 
 The code that raises an error does not know who called it, so it always writes the flag. The command line undoes this
-translation, in `cli/console/groups.py`.
+translation, in `cli/console/typer_adapter.py`.
 """
 
 import functools

@@ -8,7 +8,7 @@ from playwright.sync_api import Page, expect, sync_playwright
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.dashboard.reviews import ReviewApi
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.dashboards import KEY, chainless_dashboard
 from tests.support.ipfs.datasets import picture, write_files
@@ -49,7 +49,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     chromium = require_browser()
     folder = tmp_path_factory.mktemp("review")
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
-    ledger = ReviewStore(folder / "ledger")
+    ledger = ReviewLedger(folder / "ledger")
     for number, source in enumerate(sources(folder), 1):
         deliver(ledger, source, *SUBMISSIONS, campaign=number, sponsor=sponsor)
     ledger.write("UPDATE items SET moderation = '' WHERE campaign = ?", [(1,)])

@@ -19,8 +19,8 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.protocol.campaigns.wanted_groups import parse_wants
-from hydra_node.roles.participant.invitation_links import key_of, new_link
-from hydra_node.roles.sponsor.campaigns.inviting import invite
+from hydra_node.roles.participant.invitation_links import invitation_key, new_invitation_link
+from hydra_node.roles.sponsor.campaigns.invitations import invite
 from tests.support.browser import Background
 from tests.support.chain.committee import form_committee
 from tests.support.gateway import (
@@ -95,8 +95,8 @@ def test_a_link_serves_one_phone_up_to_its_cap(world: World) -> None:
         running_gateway(world, "gateway", str(host.address)) as gateway,
         phone_browser() as browser,
     ):
-        link = new_link(1, gateway.url)
-        (invitation,) = invite(sponsor, 1, [key_of(link, 1).address], max_items=13, is_link=True)
+        link = new_invitation_link(1, gateway.url)
+        (invitation,) = invite(sponsor, 1, [invitation_key(link, 1).address], max_items=13, is_link=True)
         requests: list[Request] = []
         phone = new_phone(browser)
         phone.on("request", lambda request: requests.append(request))  # noqa: PLW0108  Playwright takes no built-in

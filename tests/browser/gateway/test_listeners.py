@@ -15,7 +15,7 @@ from hydra_node.datasets.campaign_manifest import RowCheck
 from hydra_node.datasets.sharded import CampaignDataset, open_dataset
 from hydra_node.events import DashboardStarted, Event, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.roles.participant.datasets import with_peers
+from hydra_node.roles.participant.datasets import run_with_peers
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD
 from tests.support.gateway import TIMEOUT_MS, check_layout, join_page, new_phone, phone_browser, shows, submit
@@ -85,7 +85,7 @@ def review_page(browser: Browser, sponsor: Client) -> Iterator[Page]:
 
 
 def checks_of(sponsor: Client, cid: str) -> list[RowCheck]:
-    dataset = with_peers(sponsor.session, lambda ipfs: open_dataset(ipfs, Cid.parse(cid)), sponsor.session.signer)
+    dataset = run_with_peers(sponsor.session, lambda ipfs: open_dataset(ipfs, Cid.parse(cid)), sponsor.session.signer)
     assert isinstance(dataset, CampaignDataset)
     return [check for entry in dataset.manifest.entries for check in entry.row_checks()]
 

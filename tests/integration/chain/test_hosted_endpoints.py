@@ -24,7 +24,7 @@ from hydra_node.chain.tx.fees import OP_FEE_ORACLE
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, FeeCapError, InsufficientFundsError, UnconfirmedRevertError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from hydra_node.cli.console.groups import INTERRUPTED
+from hydra_node.cli.console.typer_adapter import INTERRUPTED
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
 from tests.support.chain.committee import CAMPAIGN, JOB
 from tests.support.chain.fault_proxy import FaultProxy, Plan

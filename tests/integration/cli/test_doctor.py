@@ -20,7 +20,7 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.protocol.jobs.registration import stake_up_to
-from hydra_node.roles.participant.diagnosis import check_chain
+from hydra_node.roles.participant.diagnostics import check_chain
 from tests.support.commands import PASSWORD, Command, run_in
 from tests.support.sessions import node_in
 

@@ -16,7 +16,7 @@ import hydra_validator
 from examples.demo.cluster import with_keys
 from hydra_node import Activity, Client, Config, HydraError, events
 from hydra_node.daemon import background
-from hydra_node.roles.participant import diagnosis
+from hydra_node.roles.participant import diagnostics
 from hydra_node.session import config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import Rank, processes
@@ -167,7 +167,7 @@ def test_the_start_at_login_passes_to_another_wallet(
     assert reaches(client, "waiting").wallet == "other"
 
     session = client.session
-    assert "other has 0 HYDRA" in diagnosis.check_balance(session.reader, "other", session.address)
+    assert "other has 0 HYDRA" in diagnostics.check_balance(session.reader, "other", session.address)
 
 
 def test_a_member_starts_at_login_without_a_keyring(host: Hosted, home: Path) -> None:

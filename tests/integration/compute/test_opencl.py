@@ -18,7 +18,7 @@ from hydra_node.compute.exact.execution import CPU, DeviceError
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.opencl import source
 from hydra_node.compute.exact.weights import Encoding, encode
-from hydra_node.roles.participant import diagnosis
+from hydra_node.roles.participant import diagnostics
 from tests.support.exact import architectures, opencl
 from tests.support.exact.opencl import DEVICE, limited, require_opencl
 from tests.support.paths import ROOT
@@ -164,13 +164,13 @@ def test_a_trainer_does_not_start_with_a_device_that_does_not_exist():
 
 def test_doctor_gives_each_device_its_verdict(monkeypatch):
     with limited():
-        (finding,) = diagnosis.check_devices()
+        (finding,) = diagnostics.check_devices()
         assert finding.check == DEVICE and "driver" in finding.found
         assert "passes the self-test" in finding.found and "multiply-adds/s" in finding.found
 
         self_test.check.cache_clear()
         monkeypatch.setattr(source, "BUILD_OPTIONS", source.BUILD_OPTIONS + " -cl-fast-relaxed-math")
-        (finding,) = diagnosis.check_devices()
+        (finding,) = diagnostics.check_devices()
         assert "will not be used" in finding.found and "fails the arithmetic self-test" in finding.found
         assert not finding.problem
         assert devices.tested_executor({}, DEVICE).device == CPU

@@ -8,7 +8,7 @@ import pytest
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.client.client import Client
 from hydra_node.dashboard.reviews import ReviewApi
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.session.config import Config
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
@@ -28,7 +28,7 @@ async def test_who_can_see_submissions_and_drop_it(tmp_path: Path, case: str) ->
     keystore, headers, status = CASES[case]
     sponsor = WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
     rows = write_rows(tmp_path / "rows.jsonl", [{"text": "a private text"}])
-    ledger = ReviewStore(tmp_path / "ledger")
+    ledger = ReviewLedger(tmp_path / "ledger")
     review = Review(deliver(ledger, rows, ".", sponsor=sponsor), ledger)
     session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
     changed: list[int] = []

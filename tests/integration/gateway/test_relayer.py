@@ -25,7 +25,7 @@ from hydra_node.protocol.campaigns.policy import FEE_ITEMS
 from hydra_node.roles.contributor.admission import revoke_authorization
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.sponsor.campaigns.create import MIN_DEFAULT_ITEMS
-from hydra_node.roles.sponsor.campaigns.inviting import invite
+from hydra_node.roles.sponsor.campaigns.invitations import invite
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.items import raw_item

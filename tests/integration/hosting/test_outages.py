@@ -48,12 +48,12 @@ asyncio.run(stay())
 WAIT_BEFORE_THE_REVEAL = """
 import pathlib, time
 from hydra_node.roles.contributor import submit
-reveal = submit.Opening.reveal
+reveal = submit.CommitmentOpening.reveal
 def late(*arguments):
     while not pathlib.Path({file!r}).exists():
         time.sleep(0.1)
     reveal(*arguments)
-submit.Opening.reveal = late
+submit.CommitmentOpening.reveal = late
 """
 
 

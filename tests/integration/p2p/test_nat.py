@@ -14,7 +14,7 @@ from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.nat import port_mapping, reachability
 from hydra_node.p2p.nat.upgrade import PUNCH_PROTOCOL, REVERSE_PROTOCOL
-from hydra_node.roles.participant.diagnosis import check_network
+from hydra_node.roles.participant.diagnostics import check_network
 from tests.support.p2p.sites import Site, internet
 
 pytestmark = pytest.mark.slow

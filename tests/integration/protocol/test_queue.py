@@ -16,7 +16,7 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue, free_items, free_unchecked_items, is_queued
 from hydra_node.protocol.campaigns.invitations import invitations
-from hydra_node.roles.contributor.submit import Opening, new_opening
+from hydra_node.roles.contributor.submit import CommitmentOpening, new_opening
 from hydra_validator.campaign.payloads import reveals_of
 from hydra_validator.scoring.pay import Claim, divide_budget
 from hydra_validator.scoring.rule import BUCKETS, ORDINARY
@@ -38,7 +38,7 @@ class Play:
         self.sponsor = people[0]
         self.history = self.sponsor.history
         self.owners: dict[int, ChainClient] = {}
-        self.unrevealed: dict[int, Opening] = {}
+        self.unrevealed: dict[int, CommitmentOpening] = {}
         self.guaranteed: dict[int, int] = {}  # items, by submission
         self.unchecked: dict[int, int] = {}  # those that are covered even if nobody's items can be checked
 

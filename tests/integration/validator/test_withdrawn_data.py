@@ -11,7 +11,7 @@ import pytest
 from hydra_node import CampaignRequest, Client, Config, JobRequest, Submission, TrainingOptions
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
-from hydra_node.roles.participant.datasets import with_peers
+from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.session.node import WalletNode
 from tests.support.reviews import write_rows
 from tests.support.validator.validators import World, running_world
@@ -49,7 +49,7 @@ def use_and_withdraw(config: Config, regretted: Submission, folder: Path) -> Non
     job, campaign = sponsor.create_job(paid), sponsor.create_campaign(following)
     sponsor.session.signer.history.refresh()
     source = policy_source(sponsor.session.signer.history, campaign.number)
-    policy = with_peers(sponsor.session, lambda ipfs: download_policy(ipfs, *source))
+    policy = run_with_peers(sponsor.session, lambda ipfs: download_policy(ipfs, *source))
     assert policy.reference_lineage.license_name == LICENSE
 
     regretted.cancel()

@@ -30,4 +30,4 @@ def test_the_warning_comes_before_any_question_or_connection(
 
 
 def test_the_terms_of_a_hosted_network_promise_no_sandbox() -> None:
-    assert "sandbox" not in membership.TRUST
+    assert "sandbox" not in membership.TRUST_NOTICE

@@ -22,7 +22,7 @@ from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.roles.sponsor.campaigns.review import exchange, intake, votes
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.events import FakeHistory
 from tests.support.reviews import account, deliver, select, write_recordings
@@ -41,8 +41,8 @@ class Campaign:
 
     history: Any
     delivery: Delivery
-    page: ReviewStore
-    sponsor: ReviewStore
+    page: ReviewLedger
+    sponsor: ReviewLedger
 
     def assign(self, person: int) -> votes.AssignedClip | None:
         return votes.assign_clip(self.page, listener(person))
@@ -52,7 +52,7 @@ class Campaign:
         assert clip is not None
         votes.cast_vote(self.page, listener(person), clip.ticket, ItemVerdict(verdict))
 
-    def state(self, ledger: ReviewStore) -> tuple[str, str]:
+    def state(self, ledger: ReviewLedger) -> tuple[str, str]:
         """Return the state of the doubted clip and the reason."""
         [item] = Review(self.delivery, ledger).items(1)
         return item.state, item.reason
@@ -91,7 +91,7 @@ def campaign(tmp_path: Path, clips: Path) -> Campaign:
     history = FakeHistory()
     history.emit(JobOpened, job_id=1, sponsor="0xMe")
     history.emit(JobOpened, job_id=2, sponsor="0xOther")
-    page, sponsor = ReviewStore(tmp_path / "page"), ReviewStore(tmp_path / "sponsor")
+    page, sponsor = ReviewLedger(tmp_path / "page"), ReviewLedger(tmp_path / "sponsor")
     delivery = deliver(page, clips, ".", "...x", history=history, is_open=True)
     deliver(sponsor, clips, ".", "...x", is_open=True)
     page.write("UPDATE items SET doubt = CASE submission WHEN ? THEN 0.9 ELSE 0 END", [(FIRST,)])
@@ -116,7 +116,7 @@ def test_doubted_clips_come_first_and_nobody_hears_their_own_or_one_twice(campai
 
 
 def test_a_random_share_is_heard_even_while_doubts_remain(tmp_path: Path, clips: Path, campaign: Campaign) -> None:
-    campaign.page = ReviewStore(tmp_path / "larger")
+    campaign.page = ReviewLedger(tmp_path / "larger")
     deliver(campaign.page, clips, "." * 8, ".", is_open=True)
     campaign.page.write("UPDATE items SET doubt = (submission = ?1), lot = (submission = ?1)", [(FIRST,)])
     assert heard_by(campaign, listener(3)).index((2, 0)) == votes.RANDOM_EVERY - 1
@@ -235,7 +235,7 @@ async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign,
 async def test_votes_wait_for_a_sponsor_that_lags_behind(campaign: Campaign, tmp_path: Path) -> None:
     node = (await campaign.connect())("sponsor")
     campaign.vote(2, "keep")
-    lagging = ReviewStore(tmp_path / "lagging")
+    lagging = ReviewLedger(tmp_path / "lagging")
     lagging.add_delivery(campaign.delivery)
     await exchange.exchange_votes(node, lagging, 1)
     intake.add_submissions(lagging, campaign.history, 1)

@@ -29,7 +29,7 @@ from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.roles.contributor.admission import find_admission
-from hydra_node.roles.contributor.submit import reveal_due
+from hydra_node.roles.contributor.submit import reveal_due_submissions
 from tests.support.events import FakeHistory
 
 CAMPAIGN, ITEMS = 1, 5
@@ -123,7 +123,7 @@ def actions_of(page: Page) -> dict[str, Callable[[], object]]:
         "status": lambda: page.relayer.status(page.records[0]),
         "tick": page.relayer._due_steps,
         "commit": lambda: expire_overdue(page.client, CAMPAIGN),
-        "reveal duty": lambda: reveal_due(page.host, page.client, CAMPAIGN),
+        "reveal duty": lambda: reveal_due_submissions(page.host, page.client, CAMPAIGN),
         "duties": DutyList(page.host.directory, page.client, PAGE)._all,
     }
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hydra_node.roles.participant import diagnosis
+from hydra_node.roles.participant import diagnostics
 from hydra_node.system.sandbox import confinement, landlock, parent, seccomp
 from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, SandboxProcess, call_once
@@ -65,12 +65,12 @@ async def test_nor_in_an_early_thread_under_the_first_landlock(
 def test_doctor_names_a_missing_layer_and_the_other_one_holds(
     targets: Targets, monkeypatch: pytest.MonkeyPatch, missing: str, still_fails: str
 ) -> None:
-    assert "warning" not in diagnosis.check_sandbox()
+    assert "warning" not in diagnostics.check_sandbox()
     if missing == "seccomp":
         monkeypatch.setattr(seccomp, "LIBRARY", "libmissing.so")
     else:
         monkeypatch.setattr(landlock, "version", lambda: 0)
-    assert f"not confined without {missing}" in diagnosis.check_sandbox()
+    assert f"not confined without {missing}" in diagnostics.check_sandbox()
     assert still_fails not in call_once(partial(escapes.attempt, targets), AMPLE)
 
 

@@ -12,7 +12,7 @@ from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-from hydra_node.roles.sponsor.campaigns.review.display import visible
+from hydra_node.roles.sponsor.campaigns.review.display import escape_invisible
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState
 
 
@@ -109,7 +109,9 @@ def review(
     rows = []
     for each in opened.submissions():
         counts = [getattr(each, state) for state in ItemState]
-        rows.append([each.number, opened.label_of(each.contributor), *counts, each.unchecked, visible(each.reasons)])
+        rows.append(
+            [each.number, opened.label_of(each.contributor), *counts, each.unchecked, escape_invisible(each.reasons)]
+        )
     output.table("submissions", ("submission", "from", *ItemState, "unchecked", "reasons"), rows, "no submissions")
     output.note("to see the items, and to drop, restore or correct them, run: hydra-node dashboard")
 

@@ -4,8 +4,8 @@ from typing import Annotated
 
 import segno
 
-from hydra_node.cli.console.groups import WITH_ANNOUNCE
 from hydra_node.cli.console.output import Output
+from hydra_node.cli.console.typer_adapter import WITH_ANNOUNCE
 from hydra_node.client.client import Client
 from hydra_node.events import GatewayStarted
 from hydra_node.gateway.service import GatewayOptions, run_gateway

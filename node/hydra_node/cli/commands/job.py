@@ -8,9 +8,9 @@ import typer
 
 from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.flags import FlagsOf
+from hydra_node.cli.console.hosted_fields import simplify_if_hosted
 from hydra_node.cli.console.options import COLUMN_MAPPING, GroupByOption, NumberArgument
 from hydra_node.cli.console.output import Output
-from hydra_node.cli.console.plain import plain_fields
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
@@ -73,9 +73,9 @@ def _print_job(session: Session, output: Output, status: JobStatus) -> None:
     if output.as_json:
         output.event("job", **fields, pay=status.pay)
         return
-    output.details("job", plain_fields(session, output, fields), session.reader.currency)
+    output.details("job", simplify_if_hosted(session, output, fields), session.reader.currency)
     for each in status.pay:
-        output.note(f"{plain_fields(session, output, each)['account']}: {each['explanation']}")
+        output.note(f"{simplify_if_hosted(session, output, each)['account']}: {each['explanation']}")
 
 
 def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
@@ -93,7 +93,7 @@ def _print_campaign(session: Session, output: Output, status: CampaignStatus) ->
     fields = output.status_fields(status)
     del fields["policy"], fields["coverage"]
     wanted = _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
-    fields = plain_fields(session, output, {"number": status.number} | wanted | fields)
+    fields = simplify_if_hosted(session, output, {"number": status.number} | wanted | fields)
     invitations = fields.pop("invitations", None)
     output.details("campaign", fields, session.reader.currency)
     if invitations:

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 import typer
 
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.groups import WITH_ANNOUNCE
+from hydra_node.cli.console.typer_adapter import WITH_ANNOUNCE
 from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.session.config import apply_priority

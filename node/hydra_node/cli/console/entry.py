@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.wallet import password
-from hydra_node.cli.console.groups import INTERRUPTED, Commands, Group
+from hydra_node.cli.console.typer_adapter import INTERRUPTED, Commands, Group
 from hydra_node.errors import HydraError
 from hydra_node.session import config
 from hydra_node.system import allocator, extras, logs, processes, terminal

@@ -67,7 +67,7 @@ class JobFile:
                 values[option.name] = _parse(option, value)
         return values | dict(flags)
 
-    def spell(self, error: HydraError) -> None:
+    def respell_error(self, error: HydraError) -> None:
         """Make an error name the keys that came from the file, and those that have no flag."""
         error.respell({f"--{key}": key for key in self.used | self.flagless})
         text = str(error)

@@ -113,7 +113,7 @@ class Output(Options):
     def details(self, kind: str, fields: Mapping[str, Any], currency: Currency = BASE_UNITS) -> None:
         """Print an object's fields, one per line."""
         lines = [
-            f"{label(name)}: {format_value(name, value, currency)}"
+            f"{format_label(name)}: {format_value(name, value, currency)}"
             for name, value in fields.items()
             if value is not None
         ]
@@ -138,7 +138,7 @@ class Output(Options):
         table = Table()
         for column in columns:
             # Wrap long cells: a truncated address is useless.
-            table.add_column(label(column), overflow="fold")
+            table.add_column(format_label(column), overflow="fold")
         for row in rows:
             cells = [format_value(name, cell, currency) for name, cell in zip(columns, row, strict=True)]
             table.add_row(*(escape(printable(cell)) for cell in cells))
@@ -186,7 +186,7 @@ def _write_line(line: str) -> None:
     sys.stdout.flush()
 
 
-def label(name: str) -> str:
+def format_label(name: str) -> str:
     return re.sub("_(wei|at|seconds|bytes)$", "", name).replace("_", " ")
 
 

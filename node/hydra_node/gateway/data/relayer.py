@@ -56,7 +56,7 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import revoke_authorization
-from hydra_node.roles.contributor.submit import Opening, new_opening, prepare_items
+from hydra_node.roles.contributor.submit import CommitmentOpening, new_opening, prepare_items
 from hydra_node.web.cache import DocumentCache
 
 log = logging.getLogger(__name__)
@@ -93,7 +93,7 @@ _LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same i
 
 
 @dataclass(frozen=True, slots=True)
-class RelayedSubmission(Opening):
+class RelayedSubmission(CommitmentOpening):
     """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei."""
 
     id: str

@@ -27,7 +27,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, download_policy, policy_source
 from hydra_node.roles.sponsor.campaigns.review import intake, votes
 from hydra_node.roles.sponsor.campaigns.review.exchange import serve_votes
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.web.server import read_json
 
 MAX_SHOWN_DROPS = 50
@@ -49,7 +49,7 @@ class _Request(msgspec.Struct, forbid_unknown_fields=True):
 class ListeningApi:
     """The route /listening. Only the host's own page may offer it, since sponsors believe no other."""
 
-    def __init__(self, host: Host, client: ChainClient, ledger: ReviewStore, book: PeopleStore) -> None:
+    def __init__(self, host: Host, client: ChainClient, ledger: ReviewLedger, book: PeopleStore) -> None:
         self._book = book
         self._host = host
         self._client = client

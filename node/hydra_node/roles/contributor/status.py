@@ -49,7 +49,7 @@ def statuses(session: Session) -> list[SubmissionStatus]:
         if each.contributor == address:
             (commit,) = client.history.find(Committed, submission_id=number)
             reveal_by = reveal_deadline(client.history, commit)
-            state = submission_status(projection, number, is_late=now >= reveal_by)
+            state = submission_state(projection, number, is_late=now >= reveal_by)
             reveal_until = reveal_by if state == "committed" else None
             claimed = projection.claimed.get((each.job_id, address), 0)
             is_pending = state in ("committed", "revealed")
@@ -58,7 +58,7 @@ def statuses(session: Session) -> list[SubmissionStatus]:
     return found
 
 
-def submission_status(projection: Projection, submission: int, *, is_late: bool) -> str:
+def submission_state(projection: Projection, submission: int, *, is_late: bool) -> str:
     """Return a submission's one-word status. It `is_late` once the deadline for its reveal has passed."""
     found = projection.submissions[submission]
     is_overdue = found.state is SubmissionState.COMMITTED and is_late

@@ -1,6 +1,6 @@
 """The contributor's path: commit, reveal, provide the data until validators hold it, and claim the reward.
 
-Every step follows from the chain and from the `Opening`, so rerunning an interrupted submission resumes it. The salt
+Every step follows from the chain and from the stored opening, so a rerun resumes. The salt
 derives from the wallet and the data, so that also works on another machine.
 
 A copy belongs to the earliest commitment, so a contributor first posts only a salted hash. It reveals the data's CID
@@ -76,7 +76,7 @@ class PreparedSubmission:
 
 
 @dataclass(frozen=True, slots=True)
-class Opening:
+class CommitmentOpening:
     """What opens a `commitment`. It is stored before the commitment is sent, so that a node can reveal it alone."""
 
     items_root: bytes
@@ -100,9 +100,11 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str
     return PreparedSubmission(payload=items.pack(found), items_root=merkle.root(hashes), item_count=len(found))
 
 
-def new_opening(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes) -> Opening:
+def new_opening(
+    client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes
+) -> CommitmentOpening:
     """Compute a commitment, without sending it."""
-    return Opening(*revealed, salt, commitment_of(client, campaign, contributor, revealed, salt))
+    return CommitmentOpening(*revealed, salt, commitment_of(client, campaign, contributor, revealed, salt))
 
 
 def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes) -> bytes:
@@ -161,7 +163,7 @@ class Submitter:
             JobEndedError: No committee accepted the campaign.
             NotRevealedError: The submission was revoked, or not revealed in time.
         """
-        submission, opening = await self._stake(prepared)
+        submission, opening = await self._store_and_commit(prepared)
         submission = await self._deliver(submission, opening)
         if wait:
             await self._collect(submission)
@@ -185,10 +187,10 @@ class Submitter:
             submission = await self._deliver(submission, opening)
         return await self._collect(submission)
 
-    async def _stake(self, prepared: PreparedSubmission) -> tuple[int, Opening]:
+    async def _store_and_commit(self, prepared: PreparedSubmission) -> tuple[int, CommitmentOpening]:
         await wait_for_committee(self._client, self._campaign, self._report)
         # Everything that the reveal needs is on disk before the bond is at stake.
-        opening = await asyncio.to_thread(self._derive, prepared)
+        opening = await asyncio.to_thread(self._derive_opening, prepared)
         if prepared.only_resume and self._commit_event(opening) is None:
             raise NotRevealedError(
                 "the submission has just lost its place", remedy="submit the data again, to see the current terms"
@@ -198,7 +200,7 @@ class Submitter:
         await asyncio.to_thread(self._secrets.put, self._name(opening), asdict(opening))
         return await self._commit(opening, prepared.admission), opening
 
-    async def _deliver(self, submission: int, opening: Opening) -> int:
+    async def _deliver(self, submission: int, opening: CommitmentOpening) -> int:
         if not self._is_revealed(submission):
             submission = await self._reveal(submission, opening)
         return submission
@@ -220,7 +222,7 @@ class Submitter:
 
     async def is_committed(self, prepared: PreparedSubmission) -> bool:
         """Return whether `prepared` is already committed, in which case `contribute` resumes without a second bond."""
-        opening = await asyncio.to_thread(self._derive, prepared)
+        opening = await asyncio.to_thread(self._derive_opening, prepared)
         return self._commit_event(opening) is not None
 
     async def outcome(self, submission: int) -> Scored:
@@ -234,7 +236,7 @@ class Submitter:
 
     # Commit and reveal
 
-    def _derive(self, prepared: PreparedSubmission) -> Opening:
+    def _derive_opening(self, prepared: PreparedSubmission) -> CommitmentOpening:
         """Return the opening of a submission. Blocking."""
         client = self._client
         client.history.refresh()
@@ -251,10 +253,10 @@ class Submitter:
                 return opening
             earlier_attempts += 1
 
-    def _name(self, opening: Opening) -> str:
+    def _name(self, opening: CommitmentOpening) -> str:
         return f"job-{self._campaign}-{opening.commitment.hex()[:32]}"
 
-    async def _commit(self, opening: Opening, admission: Admission | None) -> int:
+    async def _commit(self, opening: CommitmentOpening, admission: Admission | None) -> int:
         client, campaign = self._client, self._campaign
         submission = await self._find_submission(opening)
         topic = Topic.SUBMISSION_COMMITTED if submission is None else Topic.RESUMED
@@ -275,17 +277,17 @@ class Submitter:
         self._report(Notice(text, topic, submission=submission, details=details))
         return submission
 
-    def _commit_event(self, opening: Opening, *, final: bool = False) -> events.Committed | None:
+    def _commit_event(self, opening: CommitmentOpening, *, final: bool = False) -> events.Committed | None:
         """Return the contributor's own commitment. Others may have copied it."""
         commits = self._find(events.Committed, final=final, contributor=self._client.address, job_id=self._campaign)
         return next((each for each in commits if each.commitment == opening.commitment), None)
 
-    async def _find_submission(self, opening: Opening) -> int | None:
+    async def _find_submission(self, opening: CommitmentOpening) -> int | None:
         await asyncio.to_thread(self._client.history.refresh)
         committed = self._commit_event(opening)
         return committed.submission_id if committed else None
 
-    async def _wait_for_finality(self, opening: Opening, deadline: int) -> int:
+    async def _wait_for_finality(self, opening: CommitmentOpening, deadline: int) -> int:
         """Wait until the commitment is final, and return its ID. Until then, a reorg can renumber or drop it."""
 
         def when_final(_job: Job) -> events.Committed | None:
@@ -303,7 +305,7 @@ class Submitter:
             return history.now + lifecycle.job_state(history, self._campaign).window
         return reveal_deadline(history, committed)
 
-    async def _reveal(self, submission: int, opening: Opening) -> int:
+    async def _reveal(self, submission: int, opening: CommitmentOpening) -> int:
         """Reveal a submission once its commitment is final, and return its final ID."""
         deadline = self._deadline(submission)
         again = f"rerun this command before {format_timestamp(deadline)}, or {self._describe_penalty()}"
@@ -318,7 +320,7 @@ class Submitter:
         self._report(Notice(text, Topic.SUBMISSION_REVEALED, submission=submission))
         return submission
 
-    def _send_reveal(self, submission: int, opening: Opening) -> None:
+    def _send_reveal(self, submission: int, opening: CommitmentOpening) -> None:
         try:
             opening.reveal(self._client, submission)
         except RevertedError:
@@ -426,7 +428,7 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
         await asyncio.sleep(REPAIR_INTERVAL)
 
 
-def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
+def reveal_due_submissions(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
     """Reveal the final commitments that this account paid for, `after` this fraction of a window. Blocking."""
     secrets = SecretStore(host.directory / "secrets")
     history = client.history
@@ -469,6 +471,6 @@ def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, s
         BlockStore(folder / "store").discard(payload)
 
 
-def _stored_openings(secrets: SecretStore, prefix: str) -> list[Opening]:
+def _stored_openings(secrets: SecretStore, prefix: str) -> list[CommitmentOpening]:
     records: dict[str, dict[str, Any]] = secrets.pending(prefix)
-    return [Opening(**record) for record in records.values()]
+    return [CommitmentOpening(**record) for record in records.values()]

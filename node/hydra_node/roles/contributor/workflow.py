@@ -28,7 +28,7 @@ from hydra_node.roles.contributor.admission import Admission, find_admission, re
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.escrow import recovery_for
-from hydra_node.roles.participant.invitation_links import key_of
+from hydra_node.roles.participant.invitation_links import invitation_key
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
@@ -44,7 +44,7 @@ def submit(
     wait: bool,
 ) -> int:
     """Commit to the data, unless that is done, and return the submission's number. See `Campaign.submit`."""
-    link_key = key_of(invitation, campaign) if invitation else None
+    link_key = invitation_key(invitation, campaign) if invitation else None
     node = WalletNode(session)
 
     async def prepare(report: Listener) -> tuple[CampaignPolicy, PreparedSubmission, bool]:
@@ -74,10 +74,10 @@ def submit(
         admission = _admit(client, campaign, policy, link_key)
         admission.require_room(prepared.item_count)
         prepared = replace(prepared, admission=admission)
-        for line in _prospects(client, campaign, policy, admission, prepared.item_count):
+        for line in _describe_expected_pay(client, campaign, policy, admission, prepared.item_count):
             session.note(line)
         invited = admission.invitation is not None
-        session.confirm(_question(client, campaign, policy, prepared.item_count, invited=invited))
+        session.confirm(_consent_question(client, campaign, policy, prepared.item_count, invited=invited))
     try:
         return session.run(contribute)
     except BaseException:
@@ -109,7 +109,7 @@ def _admit(client: ChainClient, campaign: int, policy: CampaignPolicy, link_key:
     return replace(admission, redemption=link_key.sign_typed_data(redemption_message(client, campaign, client.address)))
 
 
-def _prospects(
+def _describe_expected_pay(
     client: ChainClient, campaign: int, policy: CampaignPolicy, admission: Admission, items: int
 ) -> Iterator[str]:
     """Yield what a contributor should know about its pay before it commits."""
@@ -138,7 +138,7 @@ def _prospects(
         yield f"the pay is expected within {format_wait(pay_at - now)}, by {format_timestamp(pay_at)}"
 
 
-def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, *, invited: bool) -> str:
+def _consent_question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, *, invited: bool) -> str:
     """Return what a contributor must agree to. Raises HydraError if the wallet cannot pay, or could only lose."""
     bond = client.submissions.terms(campaign).bond
     fee = submission_fee(client, campaign, items, invited=invited)

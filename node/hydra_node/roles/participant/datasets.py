@@ -54,15 +54,15 @@ def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
             ipfs.unpin(cid)
         return current
 
-    return with_peers(session, fetch, client)
+    return run_with_peers(session, fetch, client)
 
 
 @contextmanager
-def scan(session: Session, source: str, columns: ReadOptions) -> Iterator[Table]:
+def open_source(session: Session, source: str, columns: ReadOptions) -> Iterator[Table]:
     """Like `open_table` for rows that will be published, also for the CID of a dataset."""
     with ExitStack() as stack:
         if importing.dataset_cid(source):
-            yield with_peers(
+            yield run_with_peers(
                 session,
                 lambda ipfs: stack.enter_context(importing.scan(ipfs, source, columns, session.note, publishes=True)),
             )
@@ -80,7 +80,7 @@ def create(session: Session, source: str, columns: ReadOptions, license_name: st
         session.report(Notice(text, Topic.DATASET_CREATED, details={"cid": str(cid), "items": len(data)}))
         return str(cid)
 
-    return with_peers(session, store)
+    return run_with_peers(session, store)
 
 
 def export(session: Session, dataset: str, path: Path) -> int:
@@ -101,13 +101,13 @@ def export(session: Session, dataset: str, path: Path) -> int:
     # A folder must be new too. Among the files of an earlier export, withdrawn recordings would survive.
     with atomic_create(path) as temporary:
         cid = Cid.parse(current_dataset(session, cid).cid)
-        count = with_peers(session, write)
+        count = run_with_peers(session, write)
     text = f"{pluralize(count, 'item')} written to {path}"
     session.report(Notice(text, Topic.DATASET_EXPORTED, details={"cid": str(cid), "items": count}))
     return count
 
 
-def with_peers(session: Session, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
+def run_with_peers(session: Session, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
     """Run blocking work on the node's block store, which fetches what it lacks from peers."""
 
     async def run(_report: Listener) -> T:

@@ -17,7 +17,7 @@ FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that the caller can do without."""
 
 
-async def fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> TrainingSpec | None:
+async def try_fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> TrainingSpec | None:
     """Return a job's spec for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
     try:
         async with asyncio.timeout(FETCH_TIMEOUT):
@@ -27,7 +27,7 @@ async def fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> Trai
     return spec
 
 
-async def find_policy(client: ChainClient, host: Host, number: int) -> CampaignPolicy | None:
+async def try_fetch_policy(client: ChainClient, host: Host, number: int) -> CampaignPolicy | None:
     """Return a campaign's policy for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
     try:
         async with asyncio.timeout(FETCH_TIMEOUT):
@@ -39,9 +39,9 @@ async def find_policy(client: ChainClient, host: Host, number: int) -> CampaignP
 async def fetch_title(client: ChainClient, host: Host, number: int) -> str | None:
     """Return the title of a job or campaign, or None if no peer provides it."""
     if opening_event(client.history, number).kind == Kind.TRAINING:
-        spec = await fetch_spec(client, host.ipfs, number)
+        spec = await try_fetch_spec(client, host.ipfs, number)
         return job_title(spec) if spec else None
-    policy = await find_policy(client, host, number)
+    policy = await try_fetch_policy(client, host, number)
     return policy.title if policy else None
 
 

@@ -9,12 +9,12 @@ from hydra_node.errors import HydraError
 _LINK = re.compile(r"#invite=([0-9]{1,18})-([0-9a-f]{64})\b")
 
 
-def new_link(campaign: int, gateway: str) -> str:
+def new_invitation_link(campaign: int, gateway: str) -> str:
     """Return a link with a new secret. Browsers do not send a fragment, so no server or proxy sees it."""
     return f"{gateway.partition('#')[0]}#invite={campaign}-{secrets.token_hex(32)}"
 
 
-def key_of(link: str, campaign: int) -> Wallet:
+def invitation_key(link: str, campaign: int) -> Wallet:
     """Return the key of a link, which may be part of a message. Raises HydraError, which never quotes the link."""
     match = _LINK.search(link)
     if match is None:

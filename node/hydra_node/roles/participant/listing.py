@@ -24,7 +24,7 @@ RETRY_SECONDS = 3600
 
 
 @dataclass(frozen=True)
-class Summary:
+class JobListing:
     """A job or campaign in a list.
 
     Attributes:
@@ -60,7 +60,7 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> None:
     client.history.refresh()
 
 
-def summaries(session: Session, *kinds: Kind) -> list[Summary]:
+def list_jobs(session: Session, *kinds: Kind) -> list[JobListing]:
     """Return all jobs of these kinds, oldest first."""
     client = session.reader
     client.history.refresh()
@@ -83,7 +83,7 @@ def summaries(session: Session, *kinds: Kind) -> list[Summary]:
         ledger = client.escrow.ledger(number)
         paid = ledger.total + ledger.fee_spent
         found.append(
-            Summary(number, kind, titles[number] or "", state, phase, job.reward, paid, ledger.refunded, job.sponsor)
+            JobListing(number, kind, titles[number] or "", state, phase, job.reward, paid, ledger.refunded, job.sponsor)
         )
     return found
 

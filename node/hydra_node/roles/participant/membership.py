@@ -28,7 +28,7 @@ from hydra_node.system.terminal import quote
 
 CONNECT_SECONDS = 6.0
 WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is funded by a transaction
-TRUST = """\
+TRUST_NOTICE = """\
 The host controls this network completely. Its credits record who gave what, and are not money. The host can:
 - read all data and models on it, and see your name, your IP address and when you are online
 - see whether this computer trains or why it pauses, and show that to members who may open jobs
@@ -72,7 +72,7 @@ def find_host(link: InvitationLink) -> InvitationLink:
     return replace(link, addresses=host_connection.with_first(link.addresses, address))
 
 
-def apply(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, ChainClient]:
+def apply_for_membership(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, ChainClient]:
     """Become a member with funds, and return the access and a connection. For a member, it uses up nothing.
 
     Raises:

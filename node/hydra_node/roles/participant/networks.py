@@ -79,20 +79,20 @@ def invite(session: Session) -> str:
 
 def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> NetworkJoined:
     confinement.warn_of_shortfall(session.note)
-    client = adopt(session, link, rpc, replace=replace, name=name)
+    client = configure_network(session, link, rpc, replace=replace, name=name)
     joined = _describe_funds(client, session.wallet_name, session.address)
     session.report(joined)
     return joined
 
 
-def adopt(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> ChainClient:
+def configure_network(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> ChainClient:
     """Verify a link's network, save its settings, create a key for it if there is none, and return a connection."""
     offered = parse_link(link)
     check_name(session.wallet_name)
     if isinstance(offered, InvitationLink):
         if rpc:
             raise InvalidOptionError("this network can be reached only through its host", remedy="omit --rpc")
-        return _adopt_hosted(session, offered, name, replace=replace)
+        return _configure_hosted(session, offered, name, replace=replace)
     if name:
         raise InvalidOptionError("only a hosted network knows its members by name", remedy="omit --name")
     if not rpc:
@@ -101,10 +101,10 @@ def adopt(session: Session, link: str, rpc: str, *, replace: bool, name: str = "
             remedy="pass --rpc URL; get it from a provider and not from the link's sender, "
             "since a dishonest endpoint can make you sign away your funds",
         )
-    return _adopt_public(session, offered, rpc, replace=replace)
+    return _configure_public(session, offered, rpc, replace=replace)
 
 
-def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: bool) -> ChainClient:
+def _configure_public(session: Session, offered: JoinLink, url: str, *, replace: bool) -> ChainClient:
     if not session.has_wallet:
         session.wallets.check_free(session.wallet_name)
     deployment = offered.deployment
@@ -132,7 +132,7 @@ def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: boo
     return client
 
 
-def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, replace: bool) -> ChainClient:
+def _configure_hosted(session: Session, offered: InvitationLink, name: str, *, replace: bool) -> ChainClient:
     # A new link to the same host, as after a move, changes only the addresses.
     is_same_host = hosted_url.key_in(settings.saved(session.config.home).get("rpc", "")) == offered.host_key
     check_can_join_host(session, replace=replace or is_same_host)
@@ -140,7 +140,7 @@ def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, repla
     session.report(Busy("looking for the host"))
     offered = membership.find_host(offered)
     if not is_same_host:
-        session.note(membership.TRUST)
+        session.note(membership.TRUST_NOTICE)
     if not (is_same_host and session.wallet_name in session.member_keys(offered.host_key).names()):
         session.confirm(f"Join the network at {offered.addresses[0]} as {name!r}?")
     return enter_hosted(session, offered, name)
@@ -155,7 +155,7 @@ def enter_hosted(session: Session, offered: InvitationLink, name: str) -> ChainC
     """Become a member of a hosted network without asking, save its settings, and return a connection."""
     key = session.member_keys(offered.host_key).create(session.wallet_name)
     session.report(Busy("waiting for the host to admit you"))
-    access, client = membership.apply(offered, key, name)
+    access, client = membership.apply_for_membership(offered, key, name)
     file = _file_of(session, client.deployment)
     client.deployment.save(file)
     wanted = {"rpc": access.url, "deployment": str(file), "bootstrap": None}

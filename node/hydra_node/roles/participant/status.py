@@ -34,7 +34,7 @@ from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.participant.computers import describe_computers, fetch_computers
-from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec, find_policy
+from hydra_node.roles.participant.documents import FETCH_TIMEOUT, try_fetch_policy, try_fetch_spec
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
@@ -155,7 +155,7 @@ def job_status(session: Session, number: int) -> JobStatus:
 
     async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]], str]:
         async with WalletNode(session).ephemeral(client) as host:
-            spec = await fetch_spec(client, host.ipfs, number)
+            spec = await try_fetch_spec(client, host.ipfs, number)
             try:
                 result = await asyncio.to_thread(_latest_result, client, host.ipfs, number)
                 pay = [each.summary() | {"explanation": each.explain()} for each in result.trainers]
@@ -229,7 +229,7 @@ def campaign_status(session: Session, number: int) -> CampaignStatus:
 
     async def fetch(report: Listener) -> tuple[CampaignPolicy | None, list[Coverage]]:
         async with WalletNode(session).ephemeral(client) as host:
-            policy = await find_policy(client, host, number)
+            policy = await try_fetch_policy(client, host, number)
             if policy is None:
                 return None, []
             return policy, list(campaign_coverage(policy, await _fetch_groups(client, host, number, report)))

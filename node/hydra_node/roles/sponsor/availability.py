@@ -21,7 +21,7 @@ from hydra_node.system.terminal import pluralize
 
 
 @dataclass(frozen=True, slots=True)
-class Demand:
+class TrainerDemand:
     """A job needs this many `trainers` with `stake` wei each. If it has `named` any addresses, only those count.
 
     If it `takes_tabs`, the browser tabs that people lend to a host's page can be one of its trainers.
@@ -33,12 +33,12 @@ class Demand:
     takes_tabs: bool = False
 
 
-NO_TRAINERS = Demand(trainers=0, stake=0)
+NO_TRAINERS = TrainerDemand(trainers=0, stake=0)
 """The demand of a campaign, which needs only validators."""
 
 
 @dataclass(frozen=True, slots=True)
-class Supply:
+class WorkerSupply:
     """Who could serve a job.
 
     Attributes:
@@ -54,7 +54,7 @@ class Supply:
     devnet_trainers: int | None = None
 
 
-def describe_shortages(demand: Demand, supply: Supply, currency: Currency) -> list[str]:
+def describe_shortages(demand: TrainerDemand, supply: WorkerSupply, currency: Currency) -> list[str]:
     """Return a line with a remedy for each reason why a job or campaign may never start."""
     is_own_devnet = supply.devnet_trainers is not None
     can_devnet_train = not demand.named and demand.stake <= workers.STAKE and demand.trainers <= workers.MAX_TRAINERS
@@ -83,7 +83,7 @@ def describe_shortages(demand: Demand, supply: Supply, currency: Currency) -> li
     return [*shortages, f"{problem}; {remedy}"]
 
 
-def warn_if_unserved(session: Session, offer: Offer, demand: Demand) -> None:
+def warn_if_unserved(session: Session, offer: Offer, demand: TrainerDemand) -> None:
     """Report one notice with any shortages, their remedies and what the sponsor could lose. It needs no wallet."""
     if session.host_key is not None:
         _warn_of_absent_computers(session, demand)
@@ -103,7 +103,7 @@ def warn_if_unserved(session: Session, offer: Offer, demand: Demand) -> None:
     session.report(Notice("\n  ".join([f"warning: {risk}", *shortages]), Topic.UNSERVED))
 
 
-def _warn_of_absent_computers(session: Session, demand: Demand) -> None:
+def _warn_of_absent_computers(session: Session, demand: TrainerDemand) -> None:
     """Say who is paused or away, if a hosted network has too few trainers now. Its host always has a validator."""
     computers = fetch_computers(session.reader.rpc)
     if computers and count_trainers(computers, takes_tabs=demand.takes_tabs) < demand.trainers:
@@ -112,14 +112,14 @@ def _warn_of_absent_computers(session: Session, demand: Demand) -> None:
         session.report(Notice(text, Topic.UNSERVED))
 
 
-def _count_trainers(demand: Demand, supply: Supply) -> int:
+def _count_trainers(demand: TrainerDemand, supply: WorkerSupply) -> int:
     available = supply.trainers - supply.stopped
     if demand.named:
         available = available.intersection(demand.named)
     return len(available)
 
 
-def _read_supply(session: Session, demand: Demand) -> Supply:
+def _read_supply(session: Session, demand: TrainerDemand) -> WorkerSupply:
     history = session.reader.history
     history.refresh()
     validators = frozenset(validator_weights(history))
@@ -127,5 +127,5 @@ def _read_supply(session: Session, demand: Demand) -> Supply:
     folder = session.devnet_folder
     devnet = network_file.read(folder)
     if devnet is None or devnet.rpc != session.endpoint():
-        return Supply(validators, trainers)
-    return Supply(validators, trainers, workers.stopped_addresses(folder), Devnet(folder).trainers or 0)
+        return WorkerSupply(validators, trainers)
+    return WorkerSupply(validators, trainers, workers.stopped_addresses(folder), Devnet(folder).trainers or 0)

@@ -20,7 +20,7 @@ from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
 
 
-def resumable(client: ChainClient, number: int, report: Listener) -> AbstractContextManager[None]:
+def hint_at_resuming(client: ChainClient, number: int, report: Listener) -> AbstractContextManager[None]:
     """Report the command that resumes a job or campaign, if the enclosed part of a coroutine is canceled."""
     command = client.command(f"job wait {number}")
     return if_interrupted(report, Notice(f"resume with: {command}", Topic.INTERRUPTED, job=number))
@@ -105,10 +105,10 @@ def cancel(session: Session, number: int) -> None:
         )
         session.report(Notice(text, Topic.CANCELED, job=number, details={"until_at": job.work_end}))
     else:
-        session.report(describe_notice(client, job, number, "canceled"))
+        session.report(describe_cancellation(client, job, number, "canceled"))
 
 
-def describe_notice(client: ChainClient, job: Job, number: int, what_happened: str) -> Notice:
+def describe_cancellation(client: ChainClient, job: Job, number: int, what_happened: str) -> Notice:
     """Return the event that says until when a canceled job or campaign pays, and when it refunds."""
     earliest = format_timestamp(job.work_end + job.appeal_seconds)
     text = f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid" + client.about_money(

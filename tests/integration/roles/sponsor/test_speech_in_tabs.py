@@ -9,7 +9,7 @@ from hydra_node.compute.engine import tab_memory
 from hydra_node.events import Event
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import summary
+from hydra_node.roles.sponsor.jobs import plan_report
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -29,7 +29,7 @@ def planned(ipfs: IpfsClient, folder: Path, *, is_hosted: bool = True, **options
     request = JobRequest(model=save_model("whisper", folder / "model"), data=data, training=training)
     told: list[Event] = []
     found = plan(request, JobInputs({"rows": str(data)}, []), ipfs, told.append, is_hosted=is_hosted)
-    return found, summary.show_unpriced(request, found, told.append, "").message
+    return found, plan_report.report_unpriced_plan(request, found, told.append, "").message
 
 
 def test_on_a_hosted_network_the_page_alone_can_start_the_job(ipfs: IpfsClient, tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from hydra_node.models.huggingface import base_model, linear_probe, warm_start
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.saving import read_recipe
 from hydra_node.models.saving import save_model as export
-from hydra_node.roles.sponsor.jobs import summary
+from hydra_node.roles.sponsor.jobs import plan_report
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -61,10 +61,10 @@ def test_the_untrained_job_is_as_good_as_the_baseline_that_its_plan_shows(ipfs, 
     assert initial_accuracy(ipfs, planned) > 0.9 and baseline.held_out.value > 0.9
 
     request = JobRequest(**fields, details=True)
-    shown = str(summary.show_unpriced(request, planned, lambda _: None, ""))
+    shown = str(plan_report.report_unpriced_plan(request, planned, lambda _: None, ""))
     assert f"baseline: {baseline.method}, accuracy {baseline.score.value:.1%}" in shown
     assert "up to 4 trainers can" in shown and "--local is faster than this job" in shown
-    slow = str(summary.show_unpriced(request, planned._replace(samples_per_s=0.1), lambda _: None, ""))
+    slow = str(plan_report.report_unpriced_plan(request, planned._replace(samples_per_s=0.1), lambda _: None, ""))
     assert "--local is faster" not in slow
 
 

@@ -24,7 +24,7 @@ from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.main import app
 from hydra_node.protocol.jobs import registration
-from hydra_node.roles.contributor.status import submission_status
+from hydra_node.roles.contributor.status import submission_state
 from hydra_node.roles.participant import account
 from hydra_node.roles.sponsor import escrow
 from hydra_node.roles.sponsor.campaigns.follow import follow
@@ -111,11 +111,11 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
         (SubmissionState.REVEALED, 300, [], "settled"),
     ],
 )
-def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
+def test_submission_state(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
     held = Projection(submissions={9: SubmissionSummary(3, "0x", state)})
     if penalties is not None:
         held.rewards[3] = Result(bytes(32), 0, last=True, penalties=penalties, evidence_cid="")
-    assert submission_status(held, 9, is_late=now >= 200) == word
+    assert submission_state(held, 9, is_late=now >= 200) == word
 
 
 @pytest.mark.parametrize(("name", "command"), [("tom", "--role trainer --wallet tom"), ("", "--role trainer")])

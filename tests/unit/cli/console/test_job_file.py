@@ -13,8 +13,8 @@ from typer.testing import CliRunner
 from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.job_file import MAX_FILE_BYTES
+from hydra_node.cli.console.typer_adapter import Commands
 from hydra_node.cli.main import app as node
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.create import job_key

@@ -42,13 +42,13 @@ def submitter_in(folder: Path, client: MagicMock) -> Submitter:
 
 async def test_another_machine_resumes_a_submission(tmp_path: Path) -> None:
     client = client_of()
-    first = submitter_in(tmp_path / "old", client)._derive(PREPARED)
+    first = submitter_in(tmp_path / "old", client)._derive_opening(PREPARED)
     commitment = first.commitment
     client.history.emit(Committed, job_id=1, submission_id=5, contributor=client.address, commitment=commitment)
     client.history.emit(Revealed, job_id=1, submission_id=5)
     restored = submitter_in(tmp_path / "new", client)
     assert await restored.is_committed(PREPARED)
-    assert restored._derive(PREPARED) == first
+    assert restored._derive_opening(PREPARED) == first
 
 
 def test_no_other_wallet_network_or_data_shares_a_salt(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_no_other_wallet_network_or_data_shares_a_salt(tmp_path: Path) -> None:
         (client_of(registry="22"), PREPARED),
         (client_of(), replace(PREPARED, payload=other_data)),
     ]
-    derived = [submitter_in(tmp_path, client)._derive(prepared) for client, prepared in cases]
+    derived = [submitter_in(tmp_path, client)._derive_opening(prepared) for client, prepared in cases]
     assert len({opening.salt for opening in derived}) == len(cases)
 
 

@@ -6,11 +6,11 @@ import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.devnet.workers import MAX_TRAINERS, STAKE
-from hydra_node.roles.sponsor.availability import NO_TRAINERS, Demand, Supply, describe_shortages
+from hydra_node.roles.sponsor.availability import NO_TRAINERS, TrainerDemand, WorkerSupply, describe_shortages
 
-JOB = Demand(trainers=2, stake=100 * HYDRA_TOKEN.unit)
-EMPTY = Supply(validators=frozenset(), trainers=frozenset())
-DEVNET = Supply(validators=frozenset("v"), trainers=frozenset("abc"), devnet_trainers=3)
+JOB = TrainerDemand(trainers=2, stake=100 * HYDRA_TOKEN.unit)
+EMPTY = WorkerSupply(validators=frozenset(), trainers=frozenset())
+DEVNET = WorkerSupply(validators=frozenset("v"), trainers=frozenset("abc"), devnet_trainers=3)
 
 
 @pytest.mark.parametrize(
@@ -26,7 +26,7 @@ DEVNET = Supply(validators=frozenset("v"), trainers=frozenset("abc"), devnet_tra
         (replace(JOB, named=["a", "x"]), DEVNET, ["but found"]),
     ],
 )
-def test_only_those_who_can_serve_are_counted(demand: Demand, supply: Supply, expected: list[str]) -> None:
+def test_only_those_who_can_serve_are_counted(demand: TrainerDemand, supply: WorkerSupply, expected: list[str]) -> None:
     lines = describe_shortages(demand, supply, HYDRA_TOKEN)
     assert all(words in line for words, line in zip(expected, lines, strict=True))
 
@@ -44,6 +44,6 @@ def test_only_those_who_can_serve_are_counted(demand: Demand, supply: Supply, ex
         (replace(JOB, stake=STAKE + 1), replace(DEVNET, trainers=frozenset()), "lower --min-stake or --reward"),
     ],
 )
-def test_the_remedy_fits_the_network(demand: Demand, supply: Supply, remedy: str) -> None:
+def test_the_remedy_fits_the_network(demand: TrainerDemand, supply: WorkerSupply, remedy: str) -> None:
     lines = describe_shortages(demand, supply, HYDRA_TOKEN)
     assert lines and all(line.endswith(remedy) for line in lines)

@@ -18,7 +18,7 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
 from hydra_node.roles.sponsor.campaigns.review import display, intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.events import FakeHistory
 from tests.support.ipfs.files import import_file
@@ -28,8 +28,8 @@ FIRST, SECOND, THIRD = (2**32 + number for number in (1, 2, 3))
 
 
 @pytest.fixture
-def ledger(tmp_path: Path) -> ReviewStore:
-    return ReviewStore(tmp_path / "ledger")
+def ledger(tmp_path: Path) -> ReviewLedger:
+    return ReviewLedger(tmp_path / "ledger")
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def history() -> Any:
 
 
 @pytest.fixture
-def texts(tmp_path: Path, ledger: ReviewStore, history: Any) -> Delivery:
+def texts(tmp_path: Path, ledger: ReviewLedger, history: Any) -> Delivery:
     rows = [{"text": f"request number {number}", "label": ["card", "loan"][number % 2]} for number in range(20)]
     return deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "..x", "....", history=history, is_open=True)
 
@@ -51,7 +51,7 @@ def dataset_rows(delivery: Delivery, manifest: Manifest) -> list[items.Cells]:
     return [items.parse(stored.columns, item) for item in found]
 
 
-def test_decisions_made_while_open_hold_after_the_final_scores(texts: Delivery, ledger: ReviewStore) -> None:
+def test_decisions_made_while_open_hold_after_the_final_scores(texts: Delivery, ledger: ReviewLedger) -> None:
     review = Review(texts, ledger)
     review.drop(1, [0])
     review.correct(1, 1, "card")
@@ -66,7 +66,9 @@ def test_decisions_made_while_open_hold_after_the_final_scores(texts: Delivery, 
     assert [each.paid_wei for each in review.submissions()] == [3, 2]
 
 
-def test_unchecked_and_withdrawn_submissions_are_not_listed(texts: Delivery, ledger: ReviewStore, history: Any) -> None:
+def test_unchecked_and_withdrawn_submissions_are_not_listed(
+    texts: Delivery, ledger: ReviewLedger, history: Any
+) -> None:
     history.emit(Revealed, job_id=1, submission_id=THIRD, contributor=account(3), cid="any", item_count=2)
     history.emit(Revoked, job_id=1, submission_id=FIRST)
     assert intake.add_submissions(ledger, history, 1) == [THIRD]
@@ -76,7 +78,7 @@ def test_unchecked_and_withdrawn_submissions_are_not_listed(texts: Delivery, led
     assert THIRD not in [entry.submission for entry in select(texts, ledger)[0].entries]
 
 
-def test_a_lagging_node_erases_nothing_but_a_reused_id_starts_anew(texts: Delivery, ledger: ReviewStore) -> None:
+def test_a_lagging_node_erases_nothing_but_a_reused_id_starts_anew(texts: Delivery, ledger: ReviewLedger) -> None:
     review = Review(texts, ledger)
     review.drop(1, [0])
     restored: Any = FakeHistory()
@@ -88,7 +90,7 @@ def test_a_lagging_node_erases_nothing_but_a_reused_id_starts_anew(texts: Delive
     assert [(each.state, each.row) for each in review.items(1)] == [("kept", None)]
 
 
-def test_a_corrected_transcript_reaches_the_dataset_with_its_original(tmp_path: Path, ledger: ReviewStore) -> None:
+def test_a_corrected_transcript_reaches_the_dataset_with_its_original(tmp_path: Path, ledger: ReviewLedger) -> None:
     delivery = deliver(ledger, write_recordings(tmp_path / "clips"), "..", is_open=True)
     review = Review(delivery, ledger)
     before = select(delivery, ledger)[0]
@@ -116,14 +118,14 @@ def test_a_corrected_transcript_reaches_the_dataset_with_its_original(tmp_path: 
     ids=["class", "length", "blank", "column", "rejected"],
 )
 def test_a_correction_that_does_not_fit_is_refused(
-    texts: Delivery, ledger: ReviewStore, item: int, value: str, column: str | None, error: str
+    texts: Delivery, ledger: ReviewLedger, item: int, value: str, column: str | None, error: str
 ) -> None:
     with pytest.raises(HydraError, match=error):
         Review(texts, ledger).correct(1, item, value, column=column)
     assert not any(entry.checks for entry in select(texts, ledger)[0].entries)
 
 
-def test_a_hostile_manifest_cannot_correct_a_recording(tmp_path: Path, ledger: ReviewStore) -> None:
+def test_a_hostile_manifest_cannot_correct_a_recording(tmp_path: Path, ledger: ReviewLedger) -> None:
     delivery = deliver(ledger, write_recordings(tmp_path / "clips"), ".")
     manifest, _ = select(delivery, ledger)
     check = RowCheck(0, corrections=(Correction(delivery.columns[0].name, "", "text"),))
@@ -131,7 +133,7 @@ def test_a_hostile_manifest_cannot_correct_a_recording(tmp_path: Path, ledger: R
         dataset_rows(delivery, replace(manifest, entries=(replace(manifest.entries[0], checks=(check,)),)))
 
 
-def test_the_most_doubted_come_first_across_submissions(tmp_path: Path, ledger: ReviewStore) -> None:
+def test_the_most_doubted_come_first_across_submissions(tmp_path: Path, ledger: ReviewLedger) -> None:
     review = Review(deliver(ledger, write_recordings(tmp_path / "clips"), "..", "..", ".x", is_open=True), ledger)
     doubts = [(0.6, "silence", FIRST, 1), (0.9, "silence", THIRD, 0)]
     ledger.write("UPDATE items SET doubt = ?, fault = ? WHERE submission = ? AND item = ?", doubts)
@@ -143,7 +145,7 @@ def test_the_most_doubted_come_first_across_submissions(tmp_path: Path, ledger: 
 
 
 async def test_a_lying_validator_gets_no_malformed_item_into_the_review(
-    texts: Delivery, ledger: ReviewStore, history: Any
+    texts: Delivery, ledger: ReviewLedger, history: Any
 ) -> None:
     store = BlockStore(Path(texts.folder, "store"))
     payload = import_file(io.BytesIO(items.pack([b"junk"])), store.put)
@@ -155,7 +157,7 @@ async def test_a_lying_validator_gets_no_malformed_item_into_the_review(
     assert not ledger.read("SELECT 1 FROM submissions WHERE submission = ? AND is_stored", THIRD)
 
 
-def test_corrections_and_reasons_are_shown(texts: Delivery, ledger: ReviewStore) -> None:
+def test_corrections_and_reasons_are_shown(texts: Delivery, ledger: ReviewLedger) -> None:
     review = Review(texts, ledger)
     review.correct(2, 3, "my request", column="text")
     review.drop(2, [2], reason="cut_off")

@@ -17,7 +17,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.roles.sponsor.campaigns.review import display
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
@@ -33,31 +33,31 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.fixture
-def ledger(tmp_path: Path) -> ReviewStore:
-    return ReviewStore(tmp_path / "reviews" / "ledger")
+def ledger(tmp_path: Path) -> ReviewLedger:
+    return ReviewLedger(tmp_path / "reviews" / "ledger")
 
 
-def texts(folder: Path, ledger: ReviewStore) -> Delivery:
+def texts(folder: Path, ledger: ReviewLedger) -> Delivery:
     return deliver(ledger, write_rows(folder / "rows.jsonl", [{"text": each} for each in TEXTS]), "?..x", "..")
 
 
-async def screen(delivery: Delivery, ledger: ReviewStore, model: str) -> str:
+async def screen(delivery: Delivery, ledger: ReviewLedger, model: str) -> str:
     events: list[Event] = []
     await Screening(delivery, ledger, model, events.append).run()
     return "\n".join(map(str, events))
 
 
-def flagged(delivery: Delivery, ledger: ReviewStore) -> list[int]:
+def flagged(delivery: Delivery, ledger: ReviewLedger) -> list[int]:
     return [item.index for item in Review(delivery, ledger).items(1, state="flagged")]
 
 
-def kept(delivery: Delivery, ledger: ReviewStore) -> dict[int, tuple[int, ...]]:
+def kept(delivery: Delivery, ledger: ReviewLedger) -> dict[int, tuple[int, ...]]:
     manifest, _ = select(delivery, ledger)
     return {submission_number(entry.submission): entry.accepted for entry in manifest.entries}
 
 
 async def test_a_flag_removes_nothing_but_personal_data_is_withheld(
-    tmp_path: Path, ledger: ReviewStore, model: str
+    tmp_path: Path, ledger: ReviewLedger, model: str
 ) -> None:
     delivery = texts(tmp_path, ledger)
     assert "English only" in await screen(delivery, ledger, model)
@@ -86,12 +86,12 @@ async def test_a_flag_removes_nothing_but_personal_data_is_withheld(
 
 
 @pytest.mark.slow
-def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: ReviewStore) -> None:
+def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: ReviewLedger) -> None:
     delivery = texts(tmp_path, ledger)
     script = """
 import pathlib, psutil, sys
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review, ReviewStore
-ledger = ReviewStore(pathlib.Path(sys.argv[1]))
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, ReviewLedger
+ledger = ReviewLedger(pathlib.Path(sys.argv[1]))
 Review(ledger.delivery(1), ledger).drop(1)
 psutil.Process().kill()
 """
@@ -99,17 +99,17 @@ psutil.Process().kill()
     assert kept(delivery, ledger) == {2: (0, 1)}
 
 
-def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: ReviewStore) -> None:
+def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: ReviewLedger) -> None:
     with pytest.raises(HydraError, match="no accepted item 3"):
         Review(texts(tmp_path, ledger), ledger).restore(1, [3])
 
 
-def test_a_malformed_item_has_no_content(tmp_path: Path, ledger: ReviewStore) -> None:
+def test_a_malformed_item_has_no_content(tmp_path: Path, ledger: ReviewLedger) -> None:
     assert texts(tmp_path, ledger).decode(b"short") is None
 
 
 async def test_moderation_is_never_skipped_silently_and_runs_once(
-    tmp_path: Path, ledger: ReviewStore, model: str
+    tmp_path: Path, ledger: ReviewLedger, model: str
 ) -> None:
     delivery, no_model_here = texts(tmp_path, ledger), str(tmp_path / "node")
     with pytest.raises(HydraError, match="config set moderation none"):
@@ -122,7 +122,7 @@ async def test_moderation_is_never_skipped_silently_and_runs_once(
 
 
 async def test_a_command_and_its_node_load_one_model(
-    tmp_path: Path, ledger: ReviewStore, model: str, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, ledger: ReviewLedger, model: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Moderator, "load", load := MagicMock(wraps=Moderator.load))
     delivery = texts(tmp_path, ledger)
@@ -130,7 +130,7 @@ async def test_a_command_and_its_node_load_one_model(
     assert load.call_count == 1 and "WARNING" not in "".join(told)
 
 
-async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
+async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: ReviewLedger, model: str) -> None:
     turns = [("hi", "hello"), (HATEFUL, "hello"), ("hi", HATEFUL)]
     rows = [{"messages": [{"role": "user", "content": a}, {"role": "assistant", "content": b}]} for a, b in turns]
     delivery = deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "...")
@@ -138,14 +138,14 @@ async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: R
     assert flagged(delivery, ledger) == [1, 2]
 
 
-async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Path, ledger: ReviewStore) -> None:
+async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Path, ledger: ReviewLedger) -> None:
     rows = [{"size": n / 3, "town": town, "label": n % 2} for n, town in enumerate(["Lima", "ada@gmail.com"] * 20)]
     delivery = deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "..")
     await screen(delivery, ledger, str(tmp_path))
     assert kept(delivery, ledger) == {1: (0,)}
 
 
-async def test_the_sponsors_own_prompts_are_not_screened(tmp_path: Path, ledger: ReviewStore) -> None:
+async def test_the_sponsors_own_prompts_are_not_screened(tmp_path: Path, ledger: ReviewLedger) -> None:
     rows = [{"text": text, "label": number % 2} for number, text in enumerate(TEXTS)]
     delivery = deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "...", prompted=("text",))
     await screen(delivery, ledger, str(tmp_path))
@@ -174,10 +174,10 @@ def test_the_default_model_finds_a_buried_threat_and_spares_swearing() -> None:
 
 
 def test_invisible_characters_are_spelled_out_except_joiners() -> None:
-    assert display.visible("a\u202eb\x9b\U000e0041\u200c\n") == "a<U+202E>b<U+009B><U+E0041>\u200c\n"
+    assert display.escape_invisible("a\u202eb\x9b\U000e0041\u200c\n") == "a<U+202E>b<U+009B><U+E0041>\u200c\n"
 
 
-async def test_flagged_texts_are_hidden_and_can_be_restored(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
+async def test_flagged_texts_are_hidden_and_can_be_restored(tmp_path: Path, ledger: ReviewLedger, model: str) -> None:
     delivery = texts(tmp_path, ledger)
     await screen(delivery, ledger, model)
     review = Review(delivery, ledger)
@@ -192,13 +192,13 @@ def test_numbers_are_shown_as_they_were_sent() -> None:
     assert [cell.text for cell in display.cells({"count": 397317001.0})] == ["397317001"]
 
 
-def test_the_columns_of_a_recording_are_shown(tmp_path: Path, ledger: ReviewStore) -> None:
+def test_the_columns_of_a_recording_are_shown(tmp_path: Path, ledger: ReviewLedger) -> None:
     items = Review(deliver(ledger, write_recordings(tmp_path / "clips"), ".", "."), ledger).items(1)
     assert display.Cell("dialect", "coast") in [cell for item in items for cell in display.item_cells(item)]
 
 
 def test_the_command_lists_the_submissions(
-    tmp_path: Path, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, ledger: ReviewLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
     campaign().review.return_value = Review(texts(tmp_path, ledger), ledger)

@@ -19,11 +19,11 @@ from hydra_node.evaluation.curve import (
 )
 from hydra_node.evaluation.validation_text import describe_results
 from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead
-from hydra_node.roles.sponsor.jobs.checkpoints import fetching
-from hydra_node.roles.sponsor.jobs.checkpoints.fetching import steps_to_try
-from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
-from hydra_node.roles.sponsor.jobs.checkpoints.tracking import ends_soon, should_cancel
-from hydra_node.roles.sponsor.jobs.follow import ModelDelivery
+from hydra_node.roles.sponsor.jobs.checkpoints import fetcher as fetcher_module
+from hydra_node.roles.sponsor.jobs.checkpoints.fetcher import steps_to_try
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder, RunTask
+from hydra_node.roles.sponsor.jobs.checkpoints.tracker import ends_soon, should_cancel
+from hydra_node.roles.sponsor.jobs.follow import ModelExporter
 from hydra_node.roles.sponsor.jobs.trained_model import choose_step
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from tests.support.training.programs import digits_program, digits_spec
@@ -130,7 +130,7 @@ async def test_two_followers_take_turns(tmp_path: Path):
     order = []
 
     async def work() -> None:
-        async with RunFolder(KeptCheckpoints(tmp_path)).turn(Chore.STOPPING):
+        async with RunFolder(KeptCheckpoints(tmp_path)).lock(RunTask.STOPPING):
             order.append("in")
             await asyncio.to_thread(order.append, "out")
 
@@ -139,7 +139,7 @@ async def test_two_followers_take_turns(tmp_path: Path):
 
 
 def test_neighboring_steps_do_not_count_as_two_checkpoints():
-    assert [fetching.next_due(latest, 100) for latest in (0, 100, 116, 199)] == [100, 200, 200, 300]
+    assert [fetcher_module.next_due(latest, 100) for latest in (0, 100, 116, 199)] == [100, 200, 200, 300]
 
 
 async def test_a_validator_that_stalls_an_old_state_cannot_freeze_the_curve(tmp_path: Path, monkeypatch):
@@ -151,7 +151,7 @@ async def test_a_validator_that_stalls_an_old_state_cannot_freeze_the_curve(tmp_
             await asyncio.Event().wait()
         return state
 
-    fetcher = fetching.CheckpointFetcher(
+    fetcher = fetcher_module.CheckpointFetcher(
         MagicMock(), MagicMock(), 1, digits_spec(steps=1000), KeptCheckpoints(tmp_path)
     )
     monkeypatch.setattr(fetcher, "_download", download)
@@ -164,11 +164,11 @@ async def test_a_validator_that_stalls_an_old_state_cannot_freeze_the_curve(tmp_
 
 
 async def test_a_failed_early_export_is_repeated_at_the_end(monkeypatch):
-    delivery = ModelDelivery(MagicMock())
-    monkeypatch.setattr(delivery, "_deliver", attempts := AsyncMock(side_effect=[OSError("no room"), None]))
+    exporter = ModelExporter(MagicMock())
+    monkeypatch.setattr(exporter, "_export", attempts := AsyncMock(side_effect=[OSError("no room"), None]))
     seen = []
-    await delivery.deliver_early(MagicMock(), 1, seen.append)
-    await delivery.conclude(MagicMock(), 1, seen.append)
+    await exporter.export_early(MagicMock(), 1, seen.append)
+    await exporter.conclude(MagicMock(), 1, seen.append)
     assert attempts.await_count == 2 and "no room" in seen[0].message
 
 

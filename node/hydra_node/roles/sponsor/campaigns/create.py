@@ -51,7 +51,7 @@ from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.account import positive_amount, require_tokens
 from hydra_node.roles.participant.membership import fetch_host_resources
 from hydra_node.roles.sponsor.availability import NO_TRAINERS, warn_if_unserved
-from hydra_node.roles.sponsor.campaigns import names, reference
+from hydra_node.roles.sponsor.campaigns import data_sources, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
 from hydra_node.roles.sponsor.campaigns.prompts import SPEECH_VIEW, count_recordings, open_prompts
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
@@ -75,10 +75,10 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
 
     # 1. Read the reference set and the prompts, and find mistakes in the request before a password is asked for.
     session.report(Busy("reading the examples and prompts"))
-    source, identity = names.resolve_with_identity(session, request.reference)
+    source, identity = data_sources.resolve_with_identity(session, request.reference)
     view, examples, lineage = _read_reference(session, request, source)
     prompts = None
-    prompt_source = names.resolve(session, request.prompts)
+    prompt_source = data_sources.resolve(session, request.prompts)
     if request.prompts:
         prompts = open_prompts(session, prompt_source, request.columns, view, examples, details=request.details)
         view = prompts.view
@@ -202,7 +202,7 @@ def _read_reference(session: Session, request: CampaignRequest, source: str) -> 
     """Return the columns, the items and the lineage of the reference. Without a reference, the items are speech."""
     if not request.reference:
         return SPEECH_VIEW, (), Lineage()
-    with datasets.scan(session, source, request.columns) as table:
+    with datasets.open_source(session, source, request.columns) as table:
         columns = infer_columns(
             table, text_bytes=request.text_bytes, image_size=request.image_size, wants=request.wants
         )

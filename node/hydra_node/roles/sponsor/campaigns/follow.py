@@ -28,10 +28,10 @@ from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_wi
 from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
-from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
+from hydra_node.roles.sponsor.escrow import collect_refund, hint_at_resuming, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -51,7 +51,7 @@ class _Received(NamedTuple):
 
     policy: CampaignPolicy
     delivery: Delivery
-    ledger: ReviewStore
+    ledger: ReviewLedger
     screened: set[int]
     scores: Scores | None
 
@@ -69,7 +69,7 @@ async def follow(session: Session, host: Host, report: Listener, number: int, *,
     """
     client = session.signer
     await require_reader(host, client, number)
-    with resumable(client, number, report):
+    with hint_at_resuming(client, number, report):
         recovery = await recovery_for(client, host, number, report)
         await recovery.run(lambda: serve_inputs(session, number, report, wait=wait))
         if not wait:
@@ -175,7 +175,7 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
     source = policy_source(client.history, campaign)
     policy = await asyncio.to_thread(download_policy, host.ipfs, *source, timeout=None)
     delivery = intake.delivery_of(client, host, campaign, policy)
-    ledger = await asyncio.to_thread(ReviewStore.of, config.home, client)
+    ledger = await asyncio.to_thread(ReviewLedger.of, config.home, client)
     await intake.receive_checks(client, host, delivery, ledger)
 
     member = host.node.admission.own_entry if host.node.admission else None

@@ -21,7 +21,7 @@ from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES, Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import MIN_RECORDING_SECONDS, table_to_items
 from hydra_node.roles.participant import datasets
-from hydra_node.roles.sponsor.campaigns.inviting import USUAL_GROUP
+from hydra_node.roles.sponsor.campaigns.invitations import USUAL_GROUP
 from hydra_node.roles.sponsor.campaigns.sentences import clip_seconds, reading_seconds, screen_sentences
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
@@ -50,7 +50,7 @@ def open_prompts(
             if Path(source).expanduser().stat().st_size > MAX_PROMPTS_BYTES:
                 raise ValueError(f"it exceeds {MAX_PROMPTS_BYTES:,} bytes")
         own = dataclasses.replace(own, by_line=True, encoding=options.encoding)
-    with datasets.scan(session, source, own) as table:
+    with datasets.open_source(session, source, own) as table:
         if table.lineage.origins:
             # An answer repeats its prompt, and has only its own submission as its origin.
             raise InvalidDataError(

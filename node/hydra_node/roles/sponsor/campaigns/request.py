@@ -15,7 +15,7 @@ from hydra_node.roles.participant.account import Amount
 from hydra_node.system.options import COMMON, Flag, Options
 
 if TYPE_CHECKING:
-    from hydra_node.roles.sponsor.campaigns.names import Source
+    from hydra_node.roles.sponsor.campaigns.data_sources import Source
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -86,7 +86,7 @@ class CampaignRequest(Options):
     """Repeating a request resumes its campaign. To escrow a second reward, give a new name here."""
 
     def _validate(self) -> None:
-        from hydra_node.roles.sponsor.campaigns.names import check_source  # --help should not wait for pyarrow
+        from hydra_node.roles.sponsor.campaigns.data_sources import check_source  # --help should not wait for pyarrow
 
         for code in self.languages:
             if not re.fullmatch("[a-z]{2,3}", code):

@@ -39,7 +39,7 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass
-class Candidates:
+class ExportCandidates:
     """Builds a job's models in a `scratch` folder when they are first needed, and chooses between them.
 
     Create it with `open_candidates`. All methods and properties block.
@@ -197,7 +197,7 @@ class Candidates:
 @contextmanager
 def open_candidates(
     ipfs: IpfsClient, trained: TrainedModel, home: Path | None = None, *, wants_trained: bool = False
-) -> Iterator[Candidates]:
-    """Yield the `Candidates` of a checkpoint, whose folders are deleted on exit. See that class for the arguments."""
+) -> Iterator[ExportCandidates]:
+    """Yield the `ExportCandidates` of a checkpoint, whose folders are deleted on exit."""
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
-        yield Candidates(ipfs, trained, scratch, home, wants_trained)
+        yield ExportCandidates(ipfs, trained, scratch, home, wants_trained)

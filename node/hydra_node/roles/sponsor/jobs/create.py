@@ -18,11 +18,11 @@ from hydra_node.protocol.jobs.estimate import check_ceilings
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
 from hydra_node.roles.participant.datasets import reachable_chain
 from hydra_node.roles.participant.listing import title_file
-from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
+from hydra_node.roles.sponsor.availability import TrainerDemand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
-from hydra_node.roles.sponsor.jobs import records, summary
+from hydra_node.roles.sponsor.jobs import plan_report, records
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
-from hydra_node.roles.sponsor.jobs.follow import ModelDelivery, follow, open_job, resume
+from hydra_node.roles.sponsor.jobs.follow import ModelExporter, follow, open_job, resume
 from hydra_node.roles.sponsor.jobs.inputs import (
     JobInputs,
     check_out,
@@ -64,7 +64,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     request = replace(request, trainers=inputs.trainers)
     chain = session.signer
     session.report(Busy("looking for an equal job"))  # which reads all of the data
-    delivery = ModelDelivery(session, out) if wait else None
+    exporter = ModelExporter(session, out) if wait else None
 
     with temporary_store() as store:
         # 1. Look for the job of an equal request. Planning takes long, but only a plan tells modules apart.
@@ -84,7 +84,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             confirm_data(session, inputs)
             planned = planned or _plan(session, request, inputs, store, chain)
             price = quote(chain, request, planned)
-            _review(session, request, planned, price)
+            _report_and_check_plan(session, request, planned, price)
             _confirm(session, request, inputs, planned.spec, reward)
 
             # 3. Give the program and the samples to the wallet's node, which serves them.
@@ -93,7 +93,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             earlier = records.load_own_job(session.config.home, planned.spec.digest())
             if not (earlier and earlier.may_export_baseline):  # the job that has left the model open still needs that
                 records.save_own_job(session.config.home, planned.spec.digest(), planned.validation)
-            escrow = partial(_escrow_and_follow, session, planned, price, key, request=request, delivery=delivery)
+            escrow = partial(_escrow_and_follow, session, planned, price, key, request=request, exporter=exporter)
 
     # 4. Escrow the reward. Stay until validators hold the inputs or, with `wait`, until the job has ended.
     if number is None:
@@ -101,7 +101,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     else:
         warn_of_later_withdrawals(session, inputs, number)
         _save_choices(session, number, request)
-        session.run(partial(resume, session, number=number, delivery=delivery))
+        session.run(partial(resume, session, number=number, exporter=exporter))
     return number
 
 
@@ -112,12 +112,12 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
     with temporary_store() as store:
         planned = _plan(session, request, inputs, store, chain)
     if chain is None:
-        return summary.show_unpriced(
+        return plan_report.report_unpriced_plan(
             request, planned, session.report, "join a network for a price, or use --local for free"
         )
     if request.reward == "" and chain.deployment.chain_id not in LOCAL_CHAINS:
-        return summary.show_unpriced(request, planned, session.report, "pass --reward")
-    return _review(session, request, planned, quote(chain, request, planned))
+        return plan_report.report_unpriced_plan(request, planned, session.report, "pass --reward")
+    return _report_and_check_plan(session, request, planned, quote(chain, request, planned))
 
 
 def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
@@ -151,15 +151,15 @@ def _plan(
     return planned
 
 
-def _review(session: Session, request: JobRequest, planned: JobPlan, price: Quote) -> Plan:
+def _report_and_check_plan(session: Session, request: JobRequest, planned: JobPlan, price: Quote) -> Plan:
     """Show a plan, and warn of what could waste its opening fee. Raises JobTooLargeError above the chain's ceilings."""
     chain = session.reader
-    shown = summary.show_priced(chain, request, planned, price, session.report)
+    shown = plan_report.report_priced_plan(chain, request, planned, price, session.report)
     check_ceilings(chain.ceilings, planned.spec, planned.input_bytes, planned.working_bytes)
     warn_of_terms(chain, planned, price, session.report)
     for trainer in planned.trainers:  # the list cannot be corrected once the job is open
         warn_if_unfunded(session, trainer)
-    demand = Demand(planned.spec.min_trainers, price.terms.stake, planned.trainers, planned.spec.browsers)
+    demand = TrainerDemand(planned.spec.min_trainers, price.terms.stake, planned.trainers, planned.spec.browsers)
     warn_if_unserved(session, price.offer, demand)
     return shown
 
@@ -187,7 +187,7 @@ async def _escrow_and_follow(
     report: Listener,
     *,
     request: JobRequest,
-    delivery: ModelDelivery | None,
+    exporter: ModelExporter | None,
 ) -> int:
     spec = planned.spec
     write_private(title_file(session, spec.digest()), job_title(spec).encode())
@@ -201,7 +201,7 @@ async def _escrow_and_follow(
     # The node starts first, since validators ask for the inputs as soon as the job is on chain.
     async with WalletNode(session).shared(session.signer) as host:
         number = await asyncio.to_thread(open_on_chain, host.ipfs)
-        await follow(session, host, report, number, delivery)
+        await follow(session, host, report, number, exporter)
     return number
 
 

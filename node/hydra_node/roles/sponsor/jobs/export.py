@@ -29,7 +29,7 @@ from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.jobs import records
-from hydra_node.roles.sponsor.jobs.candidates import Candidates, open_candidates
+from hydra_node.roles.sponsor.jobs.candidates import ExportCandidates, open_candidates
 from hydra_node.roles.sponsor.jobs.model_card import render_card
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, find_model, read_trained
 from hydra_node.session.node import WalletNode
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 CARD_FILE = "README.md"
 
 
-async def write_model(candidates: Candidates, path: Path, outcome: Outcome | None) -> None:
+async def write_model(candidates: ExportCandidates, path: Path, outcome: Outcome | None) -> None:
     """Atomically create a .safetensors file with the trained weights, or else a folder with the chosen model."""
     with atomic_create(path) as temporary:
         if is_weights_file(path):
@@ -55,7 +55,7 @@ def is_weights_file(path: Path) -> bool:
     return path.suffix == ".safetensors"
 
 
-def write_folder(candidates: Candidates, folder: Path, outcome: Outcome | None = None) -> None:
+def write_folder(candidates: ExportCandidates, folder: Path, outcome: Outcome | None = None) -> None:
     """Create a folder with the model that a job exports, its card and its script. Blocking.
 
     Args:
@@ -99,7 +99,7 @@ def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
     return dict(msgspec.to_builtins(msgspec.structs.replace(assessment, examples=[]))) if assessment else None
 
 
-def _card(candidates: Candidates, outcome: Outcome | None) -> bytes:
+def _card(candidates: ExportCandidates, outcome: Outcome | None) -> bytes:
     test_results = outcome_text.for_card(outcome)
     return render_card(candidates.trained, candidates.recipe, candidates.assessment, test_results=test_results).encode()
 
@@ -153,7 +153,7 @@ def export_model(session: Session, number: int, path: Path, step: int | None = N
     return session.run(download)
 
 
-async def export_found(session: Session, candidates: Candidates, path: Path, report: Listener) -> ModelExported:
+async def export_found(session: Session, candidates: ExportCandidates, path: Path, report: Listener) -> ModelExported:
     """Save the model of a paid job, with its latest results on a test set, and report that."""
     trained = candidates.trained
     number = trained.job_id
@@ -169,7 +169,7 @@ async def export_found(session: Session, candidates: Candidates, path: Path, rep
     return exported
 
 
-def load_outcome(home: Path, candidates: Candidates) -> Outcome | None:
+def load_outcome(home: Path, candidates: ExportCandidates) -> Outcome | None:
     """Return the latest results on a test set of the model that a job exports, and not of its alternative. Blocking."""
     is_baseline = candidates.exports_baseline
     outcome = records.load_outcome(home, str(candidates.trained.checkpoint))

@@ -29,12 +29,12 @@ from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.learning_curve import SCALE
 from hydra_node.protocol.terms import Offer, check_training
 from hydra_node.roles.participant.computers import REPORT_SECONDS, fetch_computers
-from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
+from hydra_node.roles.participant.documents import FETCH_TIMEOUT, try_fetch_spec
 from hydra_node.roles.participant.escrow import recovery_for
-from hydra_node.roles.sponsor.escrow import collect_refund, describe_notice, resumable, serve_inputs
+from hydra_node.roles.sponsor.escrow import collect_refund, describe_cancellation, hint_at_resuming, serve_inputs
 from hydra_node.roles.sponsor.jobs import export
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
-from hydra_node.roles.sponsor.jobs.checkpoints.tracking import POLL_SECONDS, CurveTracker
+from hydra_node.roles.sponsor.jobs.checkpoints.tracker import POLL_SECONDS, CurveTracker
 from hydra_node.roles.sponsor.jobs.progress import JobProgress
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.node import WalletNode
@@ -44,7 +44,7 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass
-class ModelDelivery:
+class ModelExporter:
     """Saves a job's model as `out`, if that is given."""
 
     session: Session
@@ -52,14 +52,14 @@ class ModelDelivery:
     _exported: ModelExported | None = field(default=None, init=False)
     _card: bytes | None = field(default=None, init=False)
 
-    async def deliver_early(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
+    async def export_early(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Deliver before the job has ended. A failure must not end the command, which has yet to collect the refund."""
         try:
-            await self._deliver(ipfs, number, report)
+            await self._export(ipfs, number, report)
         except (HydraError, OSError) as error:
             report(Note(f"warning: cannot save the model now, and will try again when the job has ended: {error}"))
 
-    async def _deliver(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
+    async def _export(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Save the model. Raises the errors of `find_model`."""
         if self.out is None:
             return
@@ -75,7 +75,7 @@ class ModelDelivery:
     async def conclude(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Once the job has ended, deliver unless that is done, and put the audit's result into an early card."""
         if self._exported is None:
-            await self._deliver(ipfs, number, report)
+            await self._export(ipfs, number, report)
             return
         if self.out is None or self._exported.is_final:
             return
@@ -126,41 +126,41 @@ def open_job(
     return number
 
 
-async def resume(session: Session, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
+async def resume(session: Session, report: Listener, number: int, exporter: ModelExporter | None) -> None:
     """Start the sponsor's node and `follow` a job that is already open."""
     report(Busy(f"looking up job {number}"))
     async with WalletNode(session).shared(session.signer) as host:
-        await follow(session, host, report, number, delivery)
+        await follow(session, host, report, number, exporter)
 
 
-async def follow(session: Session, host: Host, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
+async def follow(session: Session, host: Host, report: Listener, number: int, exporter: ModelExporter | None) -> None:
     """Serve a job's inputs until it has ended. Show how it learns, and deliver and store its model.
 
-    Without a `delivery`, return once validators hold the inputs, and leave the rest to a background node.
+    Without a `exporter`, return once validators hold the inputs, and leave the rest to a background node.
     """
     client = session.signer
-    with resumable(client, number, report):
+    with hint_at_resuming(client, number, report):
         recovery = await recovery_for(client, host, number, report)
-        await recovery.run(partial(_serve, session, host, report, number, delivery))
-        if delivery is None:
+        await recovery.run(partial(_serve, session, host, report, number, exporter))
+        if exporter is None:
             return
         report(await recovery.run(lambda: asyncio.to_thread(collect_refund, client, number)))
-        await _store_model(client, host.ipfs, number, report, is_exported=delivery.out is not None)
-        if delivery.out:
-            await recovery.run(partial(delivery.conclude, host.ipfs, number, report))
+        await _store_model(client, host.ipfs, number, report, is_exported=exporter.out is not None)
+        if exporter.out:
+            await recovery.run(partial(exporter.conclude, host.ipfs, number, report))
 
 
-async def _serve(session: Session, host: Host, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
+async def _serve(session: Session, host: Host, report: Listener, number: int, exporter: ModelExporter | None) -> None:
     """Do the part of `follow` that comes before the job's end. Safe to repeat."""
     client = session.signer
     tracker = await asyncio.to_thread(CurveTracker.of, client, host, session.config.home, number)
-    await serve_inputs(session, number, report, wait=delivery is not None)
+    await serve_inputs(session, number, report, wait=exporter is not None)
     if tracker and tracker.spec.validation_split:
         report(Note("the validation curve, the best checkpoint and early stopping need this machine to stay online"))
-    if delivery is None:
+    if exporter is None:
         return
     if tracker:
-        async with in_background(tracker.run(report), _report_curve(tracker, delivery, report)) as (_, reporting):
+        async with in_background(tracker.run(report), _report_curve(tracker, exporter, report)) as (_, reporting):
             await _report_progress(client, host.ipfs, number, report)
             await reporting  # an export may be under way
     else:
@@ -183,12 +183,12 @@ async def _store_model(
     report(Notice(text, Topic.MODEL_PINNED, job=number, details={"cid": str(cid)}))
 
 
-async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: Listener) -> None:
+async def _report_curve(tracker: CurveTracker, exporter: ModelExporter, report: Listener) -> None:
     """Report each point, whichever process has measured it, and deliver the best. Returns when the job has ended."""
     client = tracker.client
     number = tracker.number
     shown: set[CurvePoint] = set()
-    has_shown_stop = has_delivered = False
+    has_shown_stop = has_exported = False
     while True:
         job = lifecycle.job_state(client.history, number)
         knows_best = tracker.knows_best  # first, so that all that has led to it is shown before the model
@@ -202,17 +202,17 @@ async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: 
             return
         if job.canceled_at and not has_shown_stop:
             what_happened = f"stopped early, {NO_IMPROVEMENT}" if has_stopped else "canceled"
-            report(describe_notice(client, job, number, what_happened))
+            report(describe_cancellation(client, job, number, what_happened))
             has_shown_stop = True
-        if knows_best and not has_delivered:
-            await delivery.deliver_early(tracker.host.ipfs, number, report)
-            has_delivered = True
+        if knows_best and not has_exported:
+            await exporter.export_early(tracker.host.ipfs, number, report)
+            has_exported = True
         await asyncio.sleep(POLL_SECONDS)
 
 
 async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, report: Listener) -> None:
     """Report each change of a training job's phase, its certified steps and whom it waits for, until it has ended."""
-    spec = await fetch_spec(client, ipfs, job)
+    spec = await try_fetch_spec(client, ipfs, job)
     name = display_name(Kind.TRAINING, job, job_title(spec) if spec else "")
     terms = lifecycle.training_terms(client.history, job)
     progress = JobProgress(terms.steps, takes_tabs=bool(spec and spec.browsers and client.rpc.host_key))

@@ -29,7 +29,7 @@ from hydra_node.models.recipe import MODEL_KEYWORDS
 from hydra_node.p2p.host import Host
 from hydra_node.roles.participant.datasets import current_dataset, reachable_chain
 from hydra_node.roles.participant.withdrawals import CurrentDataset
-from hydra_node.roles.sponsor.campaigns import names
+from hydra_node.roles.sponsor.campaigns import data_sources
 from hydra_node.roles.sponsor.jobs.export import check_destination
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.session.node import WalletNode
@@ -74,7 +74,7 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
 
     sources = {}
     if isinstance(request.model, str | Path):  # the data of a module are its finished samples
-        sources = names.look_up_all(session, request.data)
+        sources = data_sources.look_up_all(session, request.data)
     if sources and all(map(importing.dataset_cid, sources.values())):
         _reject_reading_options(request)
     cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
@@ -141,7 +141,7 @@ def check_out(request: JobRequest, out: Path, remedy: str = "choose another --ou
         raise InvalidOptionError(f"{out} exists", remedy=remedy)
     check_destination(out)
     # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
-    paths = [str(each) for each in names.as_list(request.data) if isinstance(each, str | PathLike)]
+    paths = [str(each) for each in data_sources.as_list(request.data) if isinstance(each, str | PathLike)]
     if isinstance(request.model, str | Path) and str(request.model) not in MODEL_KEYWORDS:
         paths.append(str(request.model))
     for name in paths:

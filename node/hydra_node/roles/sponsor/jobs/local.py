@@ -26,7 +26,7 @@ from hydra_node.evaluation.curve import checkpoint_spacing
 from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
 from hydra_node.events import Busy, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs import export, summary
+from hydra_node.roles.sponsor.jobs import export, plan_report
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.inputs import (
@@ -59,7 +59,7 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
         async def work(report: Listener) -> Plan:
             async with open_store(session, inputs.sources.values(), store) as ipfs:
                 planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
-                return summary.show_local(request, planned, report, _count_threads(session))
+                return plan_report.report_local_plan(request, planned, report, _count_threads(session))
 
         return session.run(work)
 
@@ -80,7 +80,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
             with _locked(folder), if_interrupted(report, hint):
                 spec = _first_spec(folder, planned.spec)
-                summary.show_local(request, planned._replace(spec=spec), report, threads)
+                plan_report.report_local_plan(request, planned._replace(spec=spec), report, threads)
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
                 exported = await _export(ipfs, trained, out, report)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from hydra_node.compute.exact.tracing import Loss
     from hydra_node.models.custom import Data
-    from hydra_node.roles.sponsor.campaigns.names import Source
+    from hydra_node.roles.sponsor.campaigns.data_sources import Source
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,9 +112,9 @@ class JobRequest(Options):
 
     def _check_model_fits(self) -> None:
         """Raise InvalidOptionError if options for a named model and for the sponsor's own module are mixed."""
-        from hydra_node.roles.sponsor.campaigns import names  # imports pyarrow, which --help should not wait for
+        from hydra_node.roles.sponsor.campaigns import data_sources  # imports pyarrow, which --help should not wait for
 
-        sources = names.as_list(self.data)
+        sources = data_sources.as_list(self.data)
         if isinstance(self.model, str | Path):
             if self.loss or self.padding:
                 raise InvalidOptionError(
@@ -123,9 +123,9 @@ class JobRequest(Options):
             if not sources:
                 raise InvalidOptionError("--data is empty", expected="at least one source")
             for source in sources:
-                names.check_source("--data", source)
+                data_sources.check_source("--data", source)
             return
-        if self.loss is None or all(isinstance(each, str | Path | names.DataHandle) for each in sources):
+        if self.loss is None or all(isinstance(each, str | Path | data_sources.DataHandle) for each in sources):
             raise InvalidOptionError("a module needs a loss, and its data as arrays or a torch dataset")
         inapplicable = ("task", "lora", "head_only", "max_length", "image_size", "target_language")
         self.training.reject_changed("your own module", *inapplicable)

@@ -36,7 +36,7 @@ def gather(
 
     Args:
         ipfs: Receives the datasets.
-        sources: What `names.resolve` has returned for each name.
+        sources: What `data_sources.resolve` has returned for each name.
         options: How to read files.
         license_name: The license of the files.
         report: Receives what was read, matched and left out.

@@ -46,7 +46,7 @@ def remarks(item: ReviewedItem) -> list[str]:
         f"votes: {check.votes_for} for, {check.votes_against} against": check.votes_for + check.votes_against > 0,
         check.result.value: check.result is not CheckResult.UNCHECKED,
     }
-    return [visible(remark) for remark in applies if applies[remark]]
+    return [escape_invisible(remark) for remark in applies if applies[remark]]
 
 
 def item_cells(item: ReviewedItem) -> list[Cell]:
@@ -58,16 +58,18 @@ def item_cells(item: ReviewedItem) -> list[Cell]:
 def cells(row: Row) -> Iterator[Cell]:
     """Yield the parts of an item. Texts are complete."""
     for column, value in row.items():
-        name = visible(column)
+        name = escape_invisible(column)
         match value:
             case bytes():
                 width, height = images.decode(value).size
                 yield Cell(name, f"(a picture of {width} x {height} pixels)", value)
             case list():
                 for message in value:
-                    yield Cell(visible(message["role"]), visible(message["content"]))
+                    yield Cell(escape_invisible(message["role"]), escape_invisible(message["content"]))
                     further = sorted(message.keys() - {"role", "content"})
-                    yield from (Cell(visible(field), visible(str(message[field]))) for field in further)
+                    yield from (
+                        Cell(escape_invisible(field), escape_invisible(str(message[field]))) for field in further
+                    )
             case np.ndarray() if value.dtype == np.int16:  # no other kind of column has this type
                 yield Cell(name, f"(a recording of {len(value) / audio.SAMPLE_RATE:.1f} s)", wav=audio.encode(value))
             case np.ndarray():
@@ -77,10 +79,10 @@ def cells(row: Row) -> Iterator[Cell]:
             case None:
                 yield Cell(name, "")
             case _:
-                yield Cell(name, visible(str(value)))
+                yield Cell(name, escape_invisible(str(value)))
 
 
-def visible(text: str) -> str:
+def escape_invisible(text: str) -> str:
     """Spell out the characters that hide text, reverse its direction or control a terminal, as in "<U+202E>"."""
     return "".join(f"<U+{ord(each):04X}>" if _is_invisible(each) else each for each in text)
 

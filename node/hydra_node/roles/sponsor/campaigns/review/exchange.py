@@ -27,7 +27,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.votes import count_votes
 
 PROTOCOL = "listening/1"
@@ -43,7 +43,7 @@ _Voted = tuple[_Integer, _Integer, list[_Vote]]  # the submission, its mark and 
 _log = logging.getLogger(__name__)
 
 
-async def serve_votes(host: Host, history: EventStore, ledger: ReviewStore) -> None:
+async def serve_votes(host: Host, history: EventStore, ledger: ReviewLedger) -> None:
     """Answer `exchange_votes` as the host's page, for as long as the node runs."""
     serving = HandlerThreads(PROTOCOL, host.node.subnet, threads=1)
     digests: dict[int, bytes] = {}
@@ -70,7 +70,7 @@ async def serve_votes(host: Host, history: EventStore, ledger: ReviewStore) -> N
     await host.exchange.provide(PAGE)
 
 
-async def exchange_votes(host: Host, ledger: ReviewStore, campaign: int) -> bool:
+async def exchange_votes(host: Host, ledger: ReviewLedger, campaign: int) -> bool:
     """As a campaign's sponsor, fetch the new votes and hand over the decisions. Return whether the page was reached."""
     decisions = await asyncio.to_thread(_read_decisions, ledger, campaign)
 
@@ -100,14 +100,14 @@ def _member(host: Host, peer: PeerId) -> MemberEntry:
     return (admission.entry_of(peer) if admission else None) or MemberEntry()
 
 
-def _read_decisions(ledger: ReviewStore, campaign: int) -> bytes:
+def _read_decisions(ledger: ReviewLedger, campaign: int) -> bytes:
     """Encode a `_Decision` for each item of the reviewed submissions. To listeners, a correction settles a clip."""
     query = """SELECT coalesce(drop_all, decision, CASE WHEN corrections NOT NULL THEN 'keep' END), submission, item
         FROM reviewed WHERE campaign = ? AND is_reviewed ORDER BY submission, item"""
     return msgspec.msgpack.encode([tuple(row) for row in ledger.read(query, campaign)])
 
 
-def _read_votes(ledger: ReviewStore, campaign: int, since: int) -> list[_Voted]:
+def _read_votes(ledger: ReviewLedger, campaign: int, since: int) -> list[_Voted]:
     query = """SELECT submission, voted_at, (SELECT json_group_array(json_array(item, listener, verdict)) FROM votes
         WHERE submission = submissions.submission AND verdict != 'skip')
         FROM submissions WHERE campaign = ? AND voted_at > ? ORDER BY voted_at LIMIT ?"""
@@ -115,7 +115,7 @@ def _read_votes(ledger: ReviewStore, campaign: int, since: int) -> list[_Voted]:
     return [(submission, mark, msgspec.json.decode(votes)) for submission, mark, votes in rows]
 
 
-def _add_votes(ledger: ReviewStore, campaign: int, reply: Message) -> bool:
+def _add_votes(ledger: ReviewLedger, campaign: int, reply: Message) -> bool:
     """Store the votes in a response, and return whether to ask for more."""
     changed = msgspec.msgpack.decode(reply.payload, type=list[_Voted])
     with ledger.writing() as database:

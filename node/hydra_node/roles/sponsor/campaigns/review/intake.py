@@ -30,7 +30,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ReviewLedger
 from hydra_node.system.terminal import pluralize
 
 MIN_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 3.0, 60.0
@@ -63,7 +63,7 @@ def delivery_of(client: ChainClient, host: Host, campaign: int, policy: Campaign
     )
 
 
-async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, ledger: ReviewStore) -> None:
+async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, ledger: ReviewLedger) -> None:
     """Add a campaign's new submissions and withdrawals, and the checks that reachable validators have of them."""
     campaign = delivery.campaign
     await asyncio.to_thread(ledger.add_delivery, delivery)
@@ -74,7 +74,7 @@ async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, le
     await asyncio.to_thread(update_doubts, ledger, campaign)
 
 
-def add_submissions(ledger: ReviewStore, history: EventStore, campaign: int) -> list[int]:
+def add_submissions(ledger: ReviewLedger, history: EventStore, campaign: int) -> list[int]:
     """Add what the chain says about a campaign's submissions, and return the IDs of those that lack a check."""
     revealed = history.find(Revealed, job_id=campaign)
     withdrawn = {event.submission_id for event in history.find(Revoked, job_id=campaign)}
@@ -99,7 +99,7 @@ def add_submissions(ledger: ReviewStore, history: EventStore, campaign: int) -> 
         return [row["submission"] for row in database.execute(query, (campaign,))]
 
 
-def add_checks(ledger: ReviewStore, checks: Sequence[CheckedSubmission]) -> None:
+def add_checks(ledger: ReviewLedger, checks: Sequence[CheckedSubmission]) -> None:
     """Add a validator's checks of submissions that the ledger has."""
     with ledger.writing() as database:
         for check in checks:
@@ -112,7 +112,7 @@ def add_checks(ledger: ReviewStore, checks: Sequence[CheckedSubmission]) -> None
                 database.execute(update, (item.reason, item.anomaly, clip, check.id, index))
 
 
-def update_doubts(ledger: ReviewStore, campaign: int) -> None:
+def update_doubts(ledger: ReviewLedger, campaign: int) -> None:
     """Compute the doubt about all of a campaign's clips if one is new, since a doubt compares a clip with others."""
     clips = "FROM reviewed WHERE campaign = ? AND clip NOT NULL AND NOT is_withdrawn"
     if not ledger.read(f"SELECT 1 {clips} AND doubt IS NULL LIMIT 1", campaign):
@@ -125,7 +125,7 @@ def update_doubts(ledger: ReviewStore, campaign: int) -> None:
     ledger.write(f"{update} AND (doubt, fault) IS NOT (?3, ?4)", changes)  # most doubts stay as they are
 
 
-def add_scores(ledger: ReviewStore, campaign: int, scores: Scores) -> None:
+def add_scores(ledger: ReviewLedger, campaign: int, scores: Scores) -> None:
     """Add a campaign's final scores. A submission or an item that they do not list is rejected."""
     names = dict(enumerate(scores.reasons))
     with ledger.writing() as database:
@@ -140,7 +140,7 @@ def add_scores(ledger: ReviewStore, campaign: int, scores: Scores) -> None:
 
 
 async def store_payloads(
-    host: Host, delivery: Delivery, ledger: ReviewStore, report: Listener, *, is_final: bool
+    host: Host, delivery: Delivery, ledger: ReviewLedger, report: Listener, *, is_final: bool
 ) -> None:
     """Download and pin the submissions with accepted items, one at a time, except for withdrawn ones.
 
@@ -165,7 +165,7 @@ async def store_payloads(
             await asyncio.to_thread(ledger.write, update, zip(stored))
 
 
-def _missing_payloads(host: Host, ledger: ReviewStore, campaign: int) -> list[int]:
+def _missing_payloads(host: Host, ledger: ReviewLedger, campaign: int) -> list[int]:
     """Return the IDs of the submissions to download. The ledger may have been filled from another data directory."""
     query = """SELECT DISTINCT submission, payload, is_stored FROM reviewed
         WHERE campaign = ? AND state != 'rejected' AND NOT is_withdrawn"""
@@ -173,7 +173,7 @@ def _missing_payloads(host: Host, ledger: ReviewStore, campaign: int) -> list[in
     return [each for each, payload, is_stored in rows if not (is_stored and host.store.has(Cid.parse(payload)))]
 
 
-def _download(host: Host, delivery: Delivery, ledger: ReviewStore, submission: int, timeout: float | None) -> Cid:
+def _download(host: Host, delivery: Delivery, ledger: ReviewLedger, submission: int, timeout: float | None) -> Cid:
     """Fetch a payload and return its CID. Its accepted items are checked, since a single validator may have lied."""
     rows = ledger.read("SELECT payload, state FROM reviewed WHERE submission = ? ORDER BY item", submission)
     payload = Cid.parse(rows[0]["payload"])

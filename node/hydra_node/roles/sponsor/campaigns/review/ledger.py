@@ -119,7 +119,7 @@ DROP_REASONS = tuple(each for each in ItemVerdict if each not in (ItemVerdict.KE
 
 
 @dataclass(frozen=True)
-class ReviewStore:
+class ReviewLedger:
     """A SQLite file that threads and processes may share. Every method raises HydraError if it is damaged.
 
     A change is on disk when its method returns or its transaction ends.

@@ -15,12 +15,12 @@ from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, Note, Notice
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.system import extras
 from hydra_node.system.terminal import pluralize
 
 
-class Screen(StrEnum):
+class ScreeningKind(StrEnum):
     """An advisory check. Its value names the column of the ledger that holds its flags."""
 
     PERSONAL_DATA = auto()
@@ -29,8 +29,9 @@ class Screen(StrEnum):
 
 NO_MODEL = "none"
 LIMITS = "the check for hate speech and threats reads English only, and misses much even there"
-_ITEMS_AT_ONCE = {Screen.MODERATION: 128, Screen.PERSONAL_DATA: 4096}  # seconds of work, which an interruption loses
-_SOUGHT = {Screen.MODERATION: "hate speech", Screen.PERSONAL_DATA: "personal data"}
+# A batch is seconds of work, which an interruption loses.
+_ITEMS_AT_ONCE = {ScreeningKind.MODERATION: 128, ScreeningKind.PERSONAL_DATA: 4096}
+_SOUGHT = {ScreeningKind.MODERATION: "hate speech", ScreeningKind.PERSONAL_DATA: "personal data"}
 _WAYS_ON = (
     "retry when online; or name a folder with a copy of unitary/toxic-bert: hydra-node config set moderation FOLDER; "
     f"or go on without the check: hydra-node config set moderation {NO_MODEL}"
@@ -40,10 +41,10 @@ Check = Callable[[Sequence[str]], Sequence[Iterable[str]]]
 """Returns the flags of each text."""
 
 
-def unscreened(delivery: Delivery, ledger: ReviewStore, screen: Screen) -> list[sqlite3.Row]:
+def unscreened(delivery: Delivery, ledger: ReviewLedger, screen: ScreeningKind) -> list[sqlite3.Row]:
     """Return the `submission`, `payload` and `item` of the stored items that a screen applies to and has not read."""
     has_names = any(column.kind == "category" and column.role != "label" for column in delivery.columns)
-    applies = delivery.has_texts or (has_names and screen is Screen.PERSONAL_DATA)
+    applies = delivery.has_texts or (has_names and screen is ScreeningKind.PERSONAL_DATA)
     if not applies:
         return []
     query = f"""SELECT submission, payload, item FROM reviewed WHERE campaign = ? AND {screen} IS NULL
@@ -56,22 +57,22 @@ class Screening:
     """The checks of one delivery. `model` is the moderation model: "" for the default, a folder, or NO_MODEL."""
 
     delivery: Delivery
-    ledger: ReviewStore
+    ledger: ReviewLedger
     model: str
     report: Listener
 
     async def run(self) -> None:
         """Flag the items that have not been read yet. Raises HydraError if that needs a model that is unavailable."""
-        await self._screen(Screen.PERSONAL_DATA, lambda: _find_personal_data)
+        await self._screen(ScreeningKind.PERSONAL_DATA, lambda: _find_personal_data)
         if not self.delivery.has_texts:
             return
-        if self.model != NO_MODEL and (pending := await self._pending(Screen.MODERATION)):
-            self._show_progress(Screen.MODERATION, len(pending))
+        if self.model != NO_MODEL and (pending := await self._pending(ScreeningKind.MODERATION)):
+            self._show_progress(ScreeningKind.MODERATION, len(pending))
             # A command and the wallet's node see the same submissions. Only one of them should load the model.
             lock_file = self.ledger.path.with_suffix(f".{self.delivery.campaign}.lock")
             async with AsyncFileLock(lock_file, run_in_executor=False):
-                await self._screen(Screen.MODERATION, self._load_moderator)
-        skipped = await self._pending(Screen.MODERATION)
+                await self._screen(ScreeningKind.MODERATION, self._load_moderator)
+        skipped = await self._pending(ScreeningKind.MODERATION)
         if skipped:
             count = pluralize(len(skipped), "item")
             text = f"WARNING: {count} not checked for hate speech, because the setting moderation is {NO_MODEL}"
@@ -79,7 +80,7 @@ class Screening:
         else:
             self.report(Note(LIMITS))
 
-    async def _screen(self, screen: Screen, load: Callable[[], Check]) -> None:
+    async def _screen(self, screen: ScreeningKind, load: Callable[[], Check]) -> None:
         pending = await self._pending(screen)
         if not pending:
             return
@@ -96,7 +97,7 @@ class Screening:
                 await asyncio.to_thread(self._record, screen, check, submission, batch)
                 left -= len(batch)
 
-    def _record(self, screen: Screen, check: Check, submission: int, batch: dict[int, Item]) -> None:
+    def _record(self, screen: ScreeningKind, check: Check, submission: int, batch: dict[int, Item]) -> None:
         texts = ["\n\n".join(self.delivery.texts(item)) for item in batch.values()]
         rows = [(",".join(sorted(flags)), submission, index) for index, flags in zip(batch, check(texts), strict=True)]
         self.ledger.write(f"UPDATE items SET {screen} = ? WHERE submission = ? AND item = ?", rows)
@@ -114,10 +115,10 @@ class Screening:
             what = f"the texts of campaign {self.delivery.campaign} are stored, but not checked for hate speech"
             raise HydraError(f"{what}: {error.what}", remedy=_WAYS_ON) from error
 
-    async def _pending(self, screen: Screen) -> list[sqlite3.Row]:
+    async def _pending(self, screen: ScreeningKind) -> list[sqlite3.Row]:
         return await asyncio.to_thread(unscreened, self.delivery, self.ledger, screen)
 
-    def _show_progress(self, screen: Screen, left: int) -> None:
+    def _show_progress(self, screen: ScreeningKind, left: int) -> None:
         self.report(Busy(f"checking for {_SOUGHT[screen]}: {pluralize(left, 'item')} left"))
 
 

@@ -30,7 +30,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewLedger
 
 PAGE_ITEMS = 24
 IN_DATASET = (ItemState.KEPT, ItemState.FLAGGED)
@@ -128,7 +128,7 @@ class Review:
     """
 
     _delivery: Delivery = field(repr=False)
-    _ledger: ReviewStore = field(repr=False)
+    _ledger: ReviewLedger = field(repr=False)
     _names: Mapping[str, str] = field(default_factory=dict, repr=False)
     _is_hosted: bool = field(default=False, repr=False)
 
@@ -330,7 +330,7 @@ def _summarize(rows: Sequence[sqlite3.Row]) -> ReviewedSubmission:
 
 
 def apply_review(
-    ledger: ReviewStore, campaign: int, submissions: Container[int], empty: Manifest
+    ledger: ReviewLedger, campaign: int, submissions: Container[int], empty: Manifest
 ) -> tuple[Manifest, Counter[str]]:
     """Return the manifest of the kept and the flagged items, and how many others were left out for each reason.
 

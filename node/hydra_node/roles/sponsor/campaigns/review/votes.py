@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor.campaigns.review.ledger import AGREEING_VOTES, UNDECIDED, ItemVerdict, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import AGREEING_VOTES, UNDECIDED, ItemVerdict, ReviewLedger
 
 DOUBTFUL = 0.5
 """The doubt from which a clip is heard before the others."""
@@ -59,7 +59,7 @@ class AssignedClip(NamedTuple):
     item: int
 
 
-def assign_clip(ledger: ReviewStore, listener: ClipListener) -> AssignedClip | None:
+def assign_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | None:
     """Return the clip that a listener holds, or else give it another person's. Return None if none needs its vote.
 
     Raises:
@@ -89,7 +89,7 @@ def assign_clip(ledger: ReviewStore, listener: ClipListener) -> AssignedClip | N
     return None
 
 
-def cast_vote(ledger: ReviewStore, listener: ClipListener, ticket: str, verdict: ItemVerdict) -> None:
+def cast_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str, verdict: ItemVerdict) -> None:
     """Record a vote on the clip that a listener holds. If the clip has been decided meanwhile, the vote is a skip.
 
     Raises:
@@ -108,7 +108,7 @@ def cast_vote(ledger: ReviewStore, listener: ClipListener, ticket: str, verdict:
         count_votes(database, [held["submission"]])
 
 
-def discard_votes(ledger: ReviewStore, account: str) -> None:
+def discard_votes(ledger: ReviewLedger, account: str) -> None:
     """Delete all votes of the listener with this account. The clips that they have decided are heard again."""
     with ledger.writing() as database:
         rows = database.execute("SELECT submission FROM votes WHERE listener = ?", (account,)).fetchall()

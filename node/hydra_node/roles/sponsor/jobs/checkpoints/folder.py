@@ -25,7 +25,7 @@ MIN_CHECKPOINTS = 2  # the best and the latest
 FREE_DISK_SHARE = 0.1
 
 
-class Chore(StrEnum):
+class RunTask(StrEnum):
     """Work on a run that only one process may do at a time."""
 
     FETCHING = auto()
@@ -88,10 +88,10 @@ class RunFolder:
         for step in steps_to_drop(kept, protected, capacity):
             self.checkpoints.delete(step)
 
-    def turn(self, chore: Chore) -> BaseAsyncFileLock:
-        """Wait until nobody else does a chore. The system releases the turn of a process that is killed."""
+    def lock(self, task: RunTask) -> BaseAsyncFileLock:
+        """Wait until nobody else does a task. The system releases the turn of a process that is killed."""
         filesystem.private_directory(self.checkpoints.folder)
-        return AsyncFileLock(self._file(f"{chore}.lock"), run_in_executor=False)
+        return AsyncFileLock(self._file(f"{task}.lock"), run_in_executor=False)
 
     def _file(self, name: str) -> Path:
         return self.checkpoints.folder / name

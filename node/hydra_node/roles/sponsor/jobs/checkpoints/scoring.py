@@ -14,7 +14,7 @@ from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job_files import checkpoint_limit
-from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder, RunTask
 from hydra_node.runner.local_training import run_stoppable
 from hydra_node.system.allocator import release_freed_memory
 
@@ -76,7 +76,7 @@ async def complete_curve(
 
     if not spec.validation_split:
         return
-    async with folder.turn(Chore.MEASURING):
+    async with folder.lock(RunTask.MEASURING):
         if folder.unmeasured(spec) or lacks_published():
             await run_stoppable(measure)
             if not kept_scorer and spec.frozen_bytes + 4 * spec.parameters > _SMALL_MODEL_BYTES:

@@ -9,8 +9,8 @@ from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue, free_items, wanted_items
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitation_of
-from hydra_node.roles.participant.datasets import with_peers
-from hydra_node.roles.participant.invitation_links import key_of, new_link
+from hydra_node.roles.participant.datasets import run_with_peers
+from hydra_node.roles.participant.invitation_links import invitation_key, new_invitation_link
 from hydra_node.session.session import Session
 
 _KEYS_PER_TRANSACTION = 100
@@ -45,7 +45,7 @@ def _equal_share(client: ChainClient, campaign: int, people: int) -> int:
 def _answerable(session: Session, campaign: int, share: int) -> int:
     """Lower a `share` of the items to the number of prompts, since a person is paid for one answer to each."""
     source = policy_source(session.signer.history, campaign)
-    policy = with_peers(session, lambda ipfs: download_policy(ipfs, *source), session.signer)
+    policy = run_with_peers(session, lambda ipfs: download_policy(ipfs, *source), session.signer)
     return min(share, policy.prompts.count) if policy.prompts else share
 
 
@@ -63,8 +63,8 @@ def invite_group(
     client = session.signer
     if max_items is None:
         max_items = _answerable(session, campaign, _equal_share(client, campaign, count))
-    links = [new_link(campaign, gateway) for _ in range(count)]
-    keys = [key_of(link, campaign).address for link in links]
+    links = [new_invitation_link(campaign, gateway) for _ in range(count)]
+    keys = [invitation_key(link, campaign).address for link in links]
     made = invite(client, campaign, keys, max_items, is_link=True)
     return [replace(invitation, link=link) for invitation, link in zip(made, links, strict=True)]
 

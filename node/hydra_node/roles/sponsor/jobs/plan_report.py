@@ -34,7 +34,7 @@ _NOTABLE_SPEEDUP = 1.1
 _RISKS = ("risk", "poison", "decline")
 
 
-def show_local(request: JobRequest, plan: JobPlan, report: Listener, threads: int) -> Plan:
+def report_local_plan(request: JobRequest, plan: JobPlan, report: Listener, threads: int) -> Plan:
     """Report and return the plan of a run on so many `threads` of this machine."""
     lines = _describe_training(request, plan, "they stay on this machine")
     micro_batches = math.ceil(plan.spec.global_batch / plan.micro_batch)
@@ -45,10 +45,10 @@ def show_local(request: JobRequest, plan: JobPlan, report: Listener, threads: in
         lines["time"] += ", and then the scoring of the held-out rows"
     lines["sizes"] = _describe_sizes(plan, duration)
     lines["cost"] = "nothing"
-    return _show(request, plan, lines, report, is_paid=False)
+    return _report_plan(request, plan, lines, report, is_paid=False)
 
 
-def show_unpriced(request: JobRequest, plan: JobPlan, report: Listener, remedy: str) -> Plan:
+def report_unpriced_plan(request: JobRequest, plan: JobPlan, report: Listener, remedy: str) -> Plan:
     """Report and return the plan of a paid job whose cost is unknown. `remedy` says how to find it out."""
 
     def needs_of(spec: TrainingSpec) -> ResourceEstimate:
@@ -59,10 +59,10 @@ def show_unpriced(request: JobRequest, plan: JobPlan, report: Listener, remedy: 
     lines |= _describe_swarm(plan, needs, needs_of(fully_seated(plan.spec)))
     lines["cost"] = f"unknown; {remedy}"
     lines |= describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted)
-    return _show(request, plan, lines, report, **needs._asdict())
+    return _report_plan(request, plan, lines, report, **needs._asdict())
 
 
-def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
+def report_priced_plan(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
     """Report and return the plan of a paid job, with its terms."""
     lines = _describe_training(request, plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, price.needs, price.seated_needs)
@@ -79,7 +79,7 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
             f"this machine cancels the job after {PATIENCE} checkpoints without improvement, unless it is nearly "
             f"done; all certified work is paid, and the refund waits for a notice of {notice} and for appeals"
         )
-    return _show(
+    return _report_plan(
         request,
         plan,
         lines | describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted),
@@ -96,7 +96,7 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     )
 
 
-def _show(
+def _report_plan(
     request: JobRequest, plan: JobPlan, lines: dict[str, str], report: Listener, *, is_paid: bool = True, **figures: Any
 ) -> Plan:
     """Report the main lines of a plan, followed by its warnings and, on request, its details."""

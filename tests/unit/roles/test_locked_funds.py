@@ -3,7 +3,7 @@
 import pytest
 
 from hydra_node.chain.bindings.structs import Account
-from hydra_node.roles.participant.locked import is_worth_unbonding
+from hydra_node.roles.participant.locked_funds import is_worth_unbonding
 
 WEEK = 7 * 86_400
 

@@ -26,8 +26,8 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.certification_timing import segment_steps
 from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.job_files import load_spec
-from hydra_node.roles.sponsor.jobs.checkpoints.fetching import CheckpointFetcher
-from hydra_node.roles.sponsor.jobs.checkpoints.folder import Chore, RunFolder
+from hydra_node.roles.sponsor.jobs.checkpoints.fetcher import CheckpointFetcher
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder, RunTask
 from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve, load_scorer
 from hydra_node.roles.sponsor.jobs.records import load_own_job
 
@@ -106,14 +106,14 @@ class CurveTracker:
         has_last = head.step in self.folder.checkpoints.steps() and (head.step == self.spec.steps or bool(is_closing))
         return (has_last or self.has_stopped_early) and not self.folder.unmeasured(self.spec)
 
-    async def _repeat(self, chore: Callable[[], Awaitable[None]], purpose: str, report: Listener) -> None:
+    async def _repeat(self, task: Callable[[], Awaitable[None]], purpose: str, report: Listener) -> None:
         failures = 0
         pause = POLL_SECONDS
         retry_at = 0.0
         while not job_state(self.client.history, self.number).ended_at:
             try:
                 if time.monotonic() >= retry_at:
-                    await chore()
+                    await task()
                     failures, pause = 0, POLL_SECONDS
             except (HydraError, OSError, MemoryError) as error:
                 _log.debug("job %d: failed to %s", self.number, purpose, exc_info=True)
@@ -131,7 +131,7 @@ class CurveTracker:
 
     async def _fetch(self) -> None:
         folder = self.folder
-        async with folder.turn(Chore.FETCHING):
+        async with folder.lock(RunTask.FETCHING):
             capacity = folder.capacity(self.spec)
             await asyncio.to_thread(folder.prune, self.spec, capacity)
             if len(folder.checkpoints.steps()) > capacity:
@@ -163,7 +163,7 @@ class CurveTracker:
         certified = [(each.certificate.step, each.timestamp) for each in history.find(Certified, job_id=self.number)]
         notice_seconds = job_state(history, self.number).notice_seconds
         if not ends_soon(certified, steps=self.spec.steps, notice_seconds=notice_seconds):
-            async with self.folder.turn(Chore.STOPPING):
+            async with self.folder.lock(RunTask.STOPPING):
                 await asyncio.to_thread(self._cancel)
 
     def _cancel(self) -> None:

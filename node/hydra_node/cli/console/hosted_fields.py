@@ -15,7 +15,7 @@ _ACCOUNTS = {"sponsor", "account", "trainers", "named_trainers", "waiting", "exp
 """The fields that hold an address, or a list of them."""
 
 
-def plain_fields(session: Session, output: Output, fields: Mapping[str, Any]) -> dict[str, Any]:
+def simplify_if_hosted(session: Session, output: Output, fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields to print. They stay as they are on a public chain, and in JSON."""
     if output.as_json or session.host_key is None:
         return dict(fields)

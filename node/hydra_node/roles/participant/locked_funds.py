@@ -16,7 +16,7 @@ from hydra_node.roles.participant import account
 from hydra_node.session.session import Session
 
 
-class Part(StrEnum):
+class JobRole(StrEnum):
     """Why a wallet has something at stake in a running job."""
 
     SPONSOR = auto()
@@ -26,26 +26,26 @@ class Part(StrEnum):
     CHALLENGER = auto()  # has paid for an appeal
 
 
-def open_parts(client: ChainClient) -> list[tuple[int, Part]]:
+def roles_in_running_jobs(client: ChainClient) -> list[tuple[int, JobRole]]:
     """Return the running jobs that may still pay the wallet or cost it something, each with its part in them."""
     history = client.history
     me = client.address
     history.refresh()
     allocated = {role: registration.allocations(history, me, role) for role in Role}
-    parts = []
+    roles = []
     for job, opened in running_jobs(history).items():
         commits = history.find(events.Committed, job_id=job)
         votes = history.find(events.VoteOpened, job_id=job)
         has_voted = any(history.find(events.BallotCommitted, vote_id=each.vote_id, validator=me) for each in votes)
-        has_part = {
-            Part.SPONSOR: opened.sponsor == me,
-            Part.CONTRIBUTOR: any(me in (each.payer, each.contributor) for each in commits),
-            Part.TRAINER: job in allocated[Role.TRAINER],
-            Part.VALIDATOR: job in allocated[Role.VALIDATOR] or has_voted,
-            Part.CHALLENGER: bool(history.find(events.Appealed, job_id=job, challenger=me)),
+        has_role = {
+            JobRole.SPONSOR: opened.sponsor == me,
+            JobRole.CONTRIBUTOR: any(me in (each.payer, each.contributor) for each in commits),
+            JobRole.TRAINER: job in allocated[Role.TRAINER],
+            JobRole.VALIDATOR: job in allocated[Role.VALIDATOR] or has_voted,
+            JobRole.CHALLENGER: bool(history.find(events.Appealed, job_id=job, challenger=me)),
         }
-        parts += [(job, part) for part in Part if has_part[part]]
-    return parts
+        roles += [(job, role) for role in JobRole if has_role[role]]
+    return roles
 
 
 def is_worth_unbonding(stake: Account, now: int, unbond_seconds: int) -> bool:
@@ -62,10 +62,10 @@ def is_worth_unbonding(stake: Account, now: int, unbond_seconds: int) -> bool:
     return free * delay_of_free > stake.unbonding * delay_of_unbonding
 
 
-def recover(session: Session) -> list[Locked]:
+def recover_funds(session: Session) -> list[Locked]:
     """Claim, withdraw and unbond all that the wallet can, and return what is left. Repeating this costs nothing."""
     client = session.signer
-    for job in {job for job, _ in open_parts(client)}:
+    for job in {job for job, _ in roles_in_running_jobs(client)}:
         lifecycle.advance(client, job)  # its validators may be gone
     client.history.refresh()
     for job in running_jobs(client.history):
@@ -77,7 +77,7 @@ def recover(session: Session) -> list[Locked]:
     for role in Role:
         _recover_stake(session, role)
 
-    locked = [_describe_part(client, job, part) for job, part in open_parts(client)]
+    locked = [_describe_role(client, job, role) for job, role in roles_in_running_jobs(client)]
     locked += _unclaimed_pay(session, unreadable)
     for role in Role:
         locked += _describe_stake(client, role)
@@ -96,26 +96,26 @@ def _recover_stake(session: Session, role: Role) -> None:
         client.stakes.request_withdraw(role, stake.active - stake.allocated)
 
 
-def _describe_part(client: ChainClient, job: int, part: Part) -> Locked:
+def _describe_role(client: ChainClient, job: int, job_role: JobRole) -> Locked:
     show = client.currency.format
     state = lifecycle.job_state(client.history, job)
-    match part:
-        case Part.SPONSOR:
+    match job_role:
+        case JobRole.SPONSOR:
             what = f"the unspent part of your {show(state.reward)}"
-        case Part.CONTRIBUTOR:
+        case JobRole.CONTRIBUTOR:
             what = "the bond and the pay for your data"
-        case Part.TRAINER:
+        case JobRole.TRAINER:
             held = registration.allocations(client.history, client.address, Role.TRAINER).get(job, 0)
             what = f"{show(held)} of trainer stake, and any pay that is not final"
-        case Part.VALIDATOR:
+        case JobRole.VALIDATOR:
             held = registration.allocations(client.history, client.address, Role.VALIDATOR).get(job, 0)
             what = f"{show(held)} of validator stake, and your fee" if held else "your fee as a juror"
-        case Part.CHALLENGER:
+        case JobRole.CHALLENGER:
             what = "whatever your appeal wins"
     name = lifecycle.display_name(state.kind, job)
     phase = lifecycle.current_phase(client, job)
     text = f"{name} ({phase}) holds {what}, until {format_timestamp(state.expiry)} at the latest"
-    if part is Part.SPONSOR and not state.canceled_at:
+    if job_role is JobRole.SPONSOR and not state.canceled_at:
         text += f"; to end it sooner: {client.command(f'job cancel {job}')}"
     return Locked(text, state.expiry, job=job)
 

@@ -19,7 +19,7 @@ from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Busy, Evaluated, Listener, Note
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.sponsor.campaigns import names
+from hydra_node.roles.sponsor.campaigns import data_sources
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.inputs import open_store, temporary_store
 from hydra_node.session.node import WalletNode
@@ -27,13 +27,13 @@ from hydra_node.session.session import Session
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
-    from hydra_node.roles.sponsor.jobs.candidates import Candidates
+    from hydra_node.roles.sponsor.jobs.candidates import ExportCandidates
 
 
-def evaluate(
+def evaluate_models(
     session: Session,
     models: Sequence[int | Path],
-    test: names.Source | None,
+    test: data_sources.Source | None,
     group_by: Sequence[str],
     options: ReadOptions,
 ) -> list[Outcome]:
@@ -49,7 +49,7 @@ def evaluate(
         dataset, rows = _held_out_rows(session, models)
         holdout = Holdout(dataset, columns, options, frozenset(rows))
     else:
-        holdout = Holdout(names.resolve(session, test), columns, options)
+        holdout = Holdout(data_sources.resolve(session, test), columns, options)
     extras.require(extras.Extra.SPONSOR)
 
     async def run(report: Listener) -> list[Outcome]:
@@ -64,7 +64,7 @@ def evaluate(
             else:  # folders need no network
                 store = stack.enter_context(temporary_store())
                 ipfs = await stack.enter_async_context(open_store(session, [holdout.source], store))
-            sources: list[Candidates | Path] = []
+            sources: list[ExportCandidates | Path] = []
             for model in models:
                 if isinstance(model, Path):
                     sources.append(model)
@@ -92,7 +92,7 @@ def _held_out_rows(session: Session, models: Sequence[int | Path]) -> tuple[str,
 
 
 async def _evaluate(
-    session: Session, ipfs: IpfsClient, models: Sequence["Candidates | Path"], holdout: Holdout, report: Listener
+    session: Session, ipfs: IpfsClient, models: Sequence["ExportCandidates | Path"], holdout: Holdout, report: Listener
 ) -> list[Outcome]:
     """Return the outcome of each of the `models`. A single job is compared with its own baseline."""
     busy = Busy("waiting for the results on the test set")

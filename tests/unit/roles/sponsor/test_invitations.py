@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from hydra_node import HydraError
-from hydra_node.roles.sponsor.campaigns import inviting
+from hydra_node.roles.sponsor.campaigns import invitations
 from tests.support.reviews import account
 
 
@@ -13,8 +13,8 @@ from tests.support.reviews import account
 def test_fewer_items_are_advised_only_if_each_person_can_get_one(
     free: int, can_invite_for_fewer: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inviting, "expire_overdue", Mock())
-    monkeypatch.setattr(inviting, "free_items", Mock(return_value=free))
+    monkeypatch.setattr(invitations, "expire_overdue", Mock())
+    monkeypatch.setattr(invitations, "free_items", Mock(return_value=free))
     with pytest.raises(HydraError, match="revoke unused invitations") as refusal:
-        inviting.invite(Mock(), 1, [account(1), account(2)], max_items=5)
+        invitations.invite(Mock(), 1, [account(1), account(2)], max_items=5)
     assert ("fewer items" in str(refusal.value)) == can_invite_for_fewer

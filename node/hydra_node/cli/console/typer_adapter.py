@@ -174,7 +174,7 @@ def _with_flags(function: Callable[..., Any]) -> Callable[..., Any]:
         try:
             return call(values, file)
         except HydraError as error:
-            file.spell(error)
+            file.respell_error(error)
             raise
 
     parameters = _typer_parameters(own, hints, connection)

@@ -10,8 +10,8 @@ import typer
 from typer.testing import CliRunner
 
 from hydra_node import Client
-from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.options import take_link_rpc
+from hydra_node.cli.console.typer_adapter import Commands
 from hydra_node.cli.main import app as node
 from hydra_node.system.processes import python_command
 from hydra_validator.cli import app as validator
