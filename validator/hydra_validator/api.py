@@ -17,7 +17,6 @@ from hydra_node.system import extras
 from hydra_node.system.options import Options
 from hydra_node.system.sandbox import confinement
 from hydra_node.system.sandbox.confinement import Reach
-from hydra_node.system.spelling import api_function
 from hydra_validator import validator
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Opinion, Services
@@ -48,7 +47,6 @@ class ValidatorOptions(Options):
     """Do not publish the node's address on chain, even if it is public or the chain is local."""
 
 
-@api_function
 def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any) -> Operation[None]:
     """Start a validator in the background. It scores campaigns, audits jobs and appeals false results until canceled.
 

@@ -15,10 +15,8 @@ from hydra_node.roles.participant.status import CampaignStatus, campaign_status
 from hydra_node.roles.sponsor.campaigns import follow, invitations
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.system.options import require_type
-from hydra_node.system.spelling import api_class
 
 
-@api_class
 class Campaign(EscrowHandle[Dataset]):
     """A call for data. Get one from `Client.create_campaign` or `Client.campaign`. `wait` returns the reviewed data."""
 

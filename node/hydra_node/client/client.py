@@ -26,7 +26,6 @@ from hydra_node.session.operation import Operation
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 from hydra_node.system.options import require_type
-from hydra_node.system.spelling import api_class
 
 if TYPE_CHECKING:
     from hydra_node.client.campaigns import Campaign
@@ -54,7 +53,6 @@ for _package in ("hydra_node", "hydra_validator"):
     logging.getLogger(_package).addHandler(logging.NullHandler())
 
 
-@api_class
 class Client:
     """One wallet on one chain, as a sponsor, a contributor or a trainer. Clients share nothing with each other.
 

@@ -7,10 +7,8 @@ from pathlib import Path
 
 from hydra_node.roles.participant import datasets
 from hydra_node.session.session import Session
-from hydra_node.system.spelling import api_class
 
 
-@api_class
 @dataclass(frozen=True)
 class Dataset:
     """Rows that a job can train on. Get one from `Campaign.wait`, `Client.create_dataset` or `Client.dataset`.

@@ -9,12 +9,10 @@ from hydra_node.events import Event, Listener
 from hydra_node.roles.participant.escrow import appeal_round
 from hydra_node.roles.sponsor import escrow
 from hydra_node.session.session import Session
-from hydra_node.system.spelling import api_class
 
 T = TypeVar("T")
 
 
-@api_class
 @dataclass(frozen=True)
 class Handle(ABC, Generic[T]):
     """A job, campaign or submission on chain. It holds no state, so any process can look it up again.

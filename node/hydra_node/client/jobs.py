@@ -10,13 +10,11 @@ from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.events import Listener, ModelExported
 from hydra_node.roles.participant.status import JobStatus, job_status
 from hydra_node.system import extras
-from hydra_node.system.spelling import api_class
 
 if TYPE_CHECKING:
     from torch import nn
 
 
-@api_class
 class Job(EscrowHandle["Job"]):
     """A training job. Get one from `Client.create_job` or `Client.job`. `wait` returns the job once it is settled."""
 

@@ -25,7 +25,6 @@ from hydra_node.session.registry import processes
 from hydra_node.session.session import Session
 from hydra_node.system import autostart
 from hydra_node.system.options import options_of, require_type
-from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import shell_command
 
 MAX_PAUSE_HOURS = 24 * 365
@@ -55,7 +54,6 @@ class VolunteerStatus:
     log: Path
 
 
-@api_class
 class Volunteer:
     """The daemon, which runs a wallet's node in the background and can train. Get it from `Client.volunteer`.
 

@@ -31,7 +31,6 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.system import filesystem
-from hydra_node.system.spelling import api_function
 
 WEB = "127.0.0.1:0"
 """A free port on loopback. On a known one, another user of the computer could pose as the page while it is down."""
@@ -40,7 +39,6 @@ TASK_CHECK_SECONDS = 2.0
 _log = logging.getLogger(__name__)
 
 
-@api_function
 def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] = ()) -> Operation[None]:
     """Serve the dashboard in the background until it is canceled. The event `DashboardStarted` has its secret link.
 

@@ -18,7 +18,6 @@ from hydra_node.devnet import chains, network_file, services, workers
 from hydra_node.errors import HydraError
 from hydra_node.system import extras, supervisor
 from hydra_node.system.filesystem import private_directory, remove, write_private
-from hydra_node.system.spelling import api_class
 
 DEFAULT_PORT = 8545
 _CHAIN_RECORD = "chain.json"
@@ -72,7 +71,6 @@ class _Settings(msgspec.Struct, frozen=True):
             raise HydraError(error.what, remedy=remedy) from None
 
 
-@api_class
 @dataclass(frozen=True, slots=True)
 class Devnet:
     """A local chain with the contracts, a bootstrap peer, a validator and trainers.

@@ -11,13 +11,11 @@ from hydra_node.gateway.pay.invitations import Invitation
 from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.gateway.server import is_loopback
 from hydra_node.session.node import WalletNode
-from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import pluralize
 
 MAX_AT_ONCE = 256
 
 
-@api_class
 class GatewayDevices:
     """Invites devices to the gateway of a `client`'s wallet. A running gateway applies changes from its next step."""
 

@@ -44,7 +44,6 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
 from hydra_node.system.options import Flag, Options
-from hydra_node.system.spelling import api_function
 
 MIN_PAYOUT = "0.001"
 PROBATION = 8
@@ -94,7 +93,6 @@ class GatewayOptions(Options):
                 raise InvalidOptionError(f"{flag} has no effect without --stake", remedy="remove it, or add --stake")
 
 
-@api_function
 def run_gateway(
     client: Client,
     options: GatewayOptions,

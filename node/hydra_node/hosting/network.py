@@ -47,7 +47,6 @@ from hydra_node.session.registry import Rank
 from hydra_node.system import autostart, extras, supervisor
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
-from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import shell_command
 
 DEFAULT_USES = 50
@@ -168,7 +167,6 @@ class HostStatus:
     log: Path
 
 
-@api_class
 class HostedNetwork:
     """The network that this machine hosts for a group. It runs in the background, and lives in the `client`'s home.
 

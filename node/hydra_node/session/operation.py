@@ -14,7 +14,6 @@ from hydra_node.chain.tx.transactions import is_abandoned
 from hydra_node.events import Event, Listener, current_listener
 from hydra_node.p2p import tasks
 from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
-from hydra_node.system.spelling import api_function
 
 T = TypeVar("T")
 Work = Callable[[Listener], Coroutine[Any, Any, T]]
@@ -54,7 +53,6 @@ class Operation(Generic[T]):
         """Whether the work has finished, failed or been canceled."""
         return self._task is not None and self._task.done()
 
-    @api_function
     def wait(self, timeout: float | None = None) -> T:
         """Wait for the end of the work, and return its result or raise its error.
 

@@ -235,9 +235,9 @@ def flattened(owner: type) -> Iterator[Option]:
             yield option
 
 
-def python_names(*owners: type) -> dict[str, str]:
-    """Return the field behind each flag of some `Options` classes, for `HydraError.respell`."""
-    return {option.flag: option.name for owner in owners for option in (*options_of(owner).values(), *flattened(owner))}
+def python_names(owner: type) -> dict[str, str]:
+    """Return the field behind each flag of an `Options` class, for `HydraError.respell`."""
+    return {option.flag: option.name for option in (*options_of(owner).values(), *flattened(owner))}
 
 
 def require_type(name: str, value: object, annotation: Any) -> None:

@@ -149,7 +149,7 @@ def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> 
         assert devnet.down()
         assert devnet.status() is None
         assert not devnet.down()
-        with pytest.raises(HydraError, match=f"created with `chain` {kind}"):
+        with pytest.raises(HydraError, match=f"created with --chain {kind}"):
             devnet.up(chain="anvil" if kind == "embedded" else "embedded")
         back = devnet.up(port=0)
         assert back.pid != first.pid and not back.workers

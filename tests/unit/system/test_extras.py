@@ -59,7 +59,7 @@ def test_the_base_roles_import_without_any_extra() -> None:
 
 def test_a_devnet_names_what_it_lacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "sklearn", None)
-    with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator\]".*`bare`'):
+    with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator\]".*--bare'):
         Devnet(tmp_path).up()
     assert Devnet(tmp_path).status() is None
 

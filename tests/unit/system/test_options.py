@@ -67,10 +67,10 @@ def test_only_options_are_respelled(message: str, respelled: str) -> None:
     assert str(error) == message
 
 
-def test_a_remedy_from_deep_inside_names_the_python_argument(tmp_path: Path) -> None:
+def test_a_remedy_from_deep_inside_names_the_flag(tmp_path: Path) -> None:
     client = Client(Config(home=tmp_path))
     (file := tmp_path / "texts.json").write_text('[{"text": "a"}]')
-    with pytest.raises(HydraError, match="`skip_unlabeled` has no effect"):
+    with pytest.raises(HydraError, match="--skip-unlabeled has no effect"):
         client.create_dataset(file, columns=ReadOptions(skip_unlabeled=True))
-    with pytest.raises(HydraError, match=r"`trainers`.*`min_trainers`"):
+    with pytest.raises(HydraError, match=r"--trainer.*--min-trainers"):
         client.create_job(JobRequest(model="mlp", data=file, trainers=["0x" + "a" * 40]))
