@@ -1,7 +1,7 @@
-"""The process of the organizer's page, which a host starts: `python -m hydra_node.dashboard FOLDER`.
+"""The process of the organizer's dashboard, which a hosted network starts: `python -m hydra_node.dashboard FOLDER`.
 
-It is the dashboard of the host's owner. It also keeps the owner's node running, which fetches a campaign's submissions
-and a job's checkpoints, so that these go on after a restart although nobody types a command.
+It also keeps the owner's node running, which fetches a campaign's submissions and a job's checkpoints. These then go on
+after a restart, although nobody types a command.
 """
 
 import contextlib
@@ -25,7 +25,7 @@ _log = logging.getLogger("hydra_node.dashboard")
 
 
 def main() -> None:
-    """Serve until asked to stop."""
+    """Serve the dashboard of the hosted network whose folder is the first argument, until asked to stop."""
     folder = HostFolder(Path(sys.argv[1]))
     logs.configure("warning", sys.stderr)
     processes.on_stop_request(signal.default_int_handler)

@@ -1,6 +1,7 @@
-"""The slow things that the page can ask for, such as planning a job. Each is a form's fields and a call of `Client`.
+"""The slow operations that the dashboard can start, such as planning a job or exporting a model.
 
-An action runs again from its start if the computer was switched off meanwhile, so every `run` is safe to repeat.
+Each class holds the fields of a form, and its `run` calls `Client`. An action runs again from its start if the computer
+was switched off meanwhile, so every `run` must be safe to repeat.
 """
 
 import contextlib
@@ -33,12 +34,12 @@ Number = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
 
 
 class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknown_fields=True):
-    """Something slow that the page asks for.
+    """The base class of the dashboard's slow operations, each of which is saved on disk and runs in a worker process.
 
     Attributes:
         needs_host: Whether the action would spend money on a public chain, and is therefore refused there.
-        request_id: A random name for this one request, so that a repetition finds the job that it has opened.
-            `StartJob` has the name of its plan, and thereby that plan's data.
+        request_id: A random ID of this one request, so that a repetition finds the job that it has opened and does not
+            open another. `StartJob` reuses the ID of its plan, and thereby gets that plan's data.
     """
 
     needs_host: ClassVar[bool] = True
@@ -46,12 +47,15 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
 
     @property
     def task_name(self) -> str:
-        """The name of the action's task. A later action with the same name replaces this one."""
+        """The name of the folder in which the action is saved. A later action with the same name replaces this one."""
         return str(self.__struct_config__.tag)
 
     @property
     def copied_campaign(self) -> int | None:
-        """The campaign whose items the action's result offers as they once were, if there is one."""
+        """The ID of the campaign whose items the action's result has copied, if any.
+
+        The dashboard deletes such a result when one of those items is dropped or withdrawn.
+        """
         return None
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
@@ -71,7 +75,7 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
 
 
 class _Columns(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """The `ReadOptions` that the forms offer. The lists `drop` and `use` are separated by commas."""
+    """The `ReadOptions` that the dashboard's forms offer. `drop` and `use` list column names, separated by commas."""
 
     label: str = ""
     label_kind: LabelKind | None = None
@@ -103,9 +107,11 @@ def _uploaded(folder: Path, field: str) -> str:
 
 
 class CreateCampaign(PageAction, tag="collect"):
-    """Open a campaign for recordings of the uploaded `prompts`, or for more items like the uploaded `reference`.
+    """The dashboard's action that opens a data campaign, from the fields of the Collect form.
 
-    A campaign cannot be changed, so a warning about its file stops this action unless it `accepts_warnings`.
+    The campaign asks for recordings of the sentences in the uploaded file `prompts`, or for more items like those in
+    the uploaded `reference`. A campaign cannot be changed later, so a warning about that file stops the action, unless
+    `accepts_warnings` is set.
     """
 
     license: str
@@ -138,7 +144,10 @@ class CreateCampaign(PageAction, tag="collect"):
 
 
 class PlanJob(PageAction, tag="plan"):
-    """Plan a job on the data of a `campaign`, or else on the uploaded `data`. Nothing is opened or published."""
+    """The dashboard's action that plans a training job, without opening or publishing anything.
+
+    The data is that of the campaign with the ID `campaign`, or else the uploaded file `data`.
+    """
 
     title: str = ""
     campaign: Number | None = None
@@ -174,7 +183,7 @@ class PlanJob(PageAction, tag="plan"):
 
 
 class StartJob(PlanJob, tag="train"):
-    """Open the job that was planned, with the `model` and the `epochs` of one of the plan's choices."""
+    """The dashboard's action that opens the job that `PlanJob` has planned, with the chosen model and epochs."""
 
     model: str = AUTO_MODEL
     epochs: float | None = None
@@ -184,7 +193,7 @@ class StartJob(PlanJob, tag="train"):
 
 
 class StartVolunteer(PageAction, tag="volunteer"):
-    """Let this computer train in the background."""
+    """The dashboard's action that starts a background trainer on this computer."""
 
     def run(self, client: Client, _folder: Path) -> dict[str, Any]:
         return {"pid": client.volunteer.start()}
@@ -202,10 +211,11 @@ class _OnOneJob(PageAction):
 
 
 class ExportModel(_OnOneJob, tag="model"):
-    """Score a job's model, and save it as a folder and as a zip file.
+    """The dashboard's action that exports a training job's model, as a folder and as a zip file to download.
 
     Attributes:
-        has_job_ended: Set by the dashboard when it repeats an early export, for a card with the audit's result.
+        has_job_ended: Set when the dashboard repeats an early export after the job's end, so that the model card has
+            the result of the validators' audit.
     """
 
     has_job_ended: bool = False
@@ -219,7 +229,7 @@ class ExportModel(_OnOneJob, tag="model"):
 
 
 class ExportDataset(_OnOneJob, tag="dataset"):
-    """Save what a campaign's review keeps as a zip file."""
+    """The dashboard's action that saves a campaign's data, without dropped or withdrawn items, as a zip file."""
 
     needs_host = True  # waiting for a campaign's dataset also advances the campaign, and collects its refund
 
@@ -245,7 +255,7 @@ class ExportDataset(_OnOneJob, tag="dataset"):
 
 
 class CompareJobs(_OnOneJob, tag="compare"):
-    """Score an `earlier` job's model and this job's on the rows that this job has held out."""
+    """The dashboard's action that scores this job's model and an `earlier` job's on the rows that this job held out."""
 
     earlier: Number
 
@@ -255,7 +265,10 @@ class CompareJobs(_OnOneJob, tag="compare"):
 
 
 class Predict(_OnOneJob, tag="predict"):
-    """Run an exported model on some `texts` or on the uploaded `input`, with the script that its download has."""
+    """The dashboard's action that tries an exported model on some `texts`, or on the uploaded file `input`.
+
+    It runs the `predict.py` of the export, so the organizer sees what a user of the download would get.
+    """
 
     texts: list[str] = []
 

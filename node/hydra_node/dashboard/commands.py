@@ -1,4 +1,4 @@
-"""The things that a button does within a moment, such as confirming a person. Slower things are `actions`."""
+"""The quick operations behind the dashboard's buttons, such as confirming a person. Slower ones are `actions`."""
 
 from enum import StrEnum, auto
 from typing import Any
@@ -31,12 +31,14 @@ class CommandKind(StrEnum):
 
 
 class PageCommand(msgspec.Struct, forbid_unknown_fields=True):
-    """A press of a button.
+    """The request that the dashboard sends when the organizer presses a button for a quick operation.
 
     Attributes:
+        kind: What to do.
         name: The person or member whom the command concerns.
         names: The people to confirm.
-        number: The job, campaign or invitation; or the hours of a pause; or how many people an invitation admits.
+        number: Depending on the kind: the ID of a job, campaign or invitation, the hours of a pause, or how many people
+            a new invitation admits.
     """
 
     kind: CommandKind
@@ -46,7 +48,14 @@ class PageCommand(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def run(command: PageCommand, client: Client, network: HostedNetwork) -> dict[str, Any]:
-    """Carry out a command, and return the link to show with its QR code, if any. Blocking. Raises HydraError."""
+    """Carry out one of the dashboard's quick commands, such as pausing the trainer or removing a person. Blocking.
+
+    Returns:
+        A person's link with its QR code, if the command asks for one, and otherwise an empty dictionary.
+
+    Raises:
+        HydraError: The command has failed, or is not allowed for this user or network.
+    """
     match command.kind:
         case CommandKind.PAUSE:
             client.volunteer.pause(command.number or None)

@@ -1,4 +1,4 @@
-"""The JSON that describes a hosted network: its invitations, its people and its computers."""
+"""The JSON with which the dashboard describes a hosted network: its invitations, its people and its computers."""
 
 from dataclasses import asdict
 from functools import lru_cache
@@ -12,11 +12,11 @@ from hydra_node.hosting.network import HostedNetwork, InvitationLinks
 
 
 def describe_group(client: Client, network: HostedNetwork, *, with_members: bool) -> dict[str, Any]:
-    """Return what the client's user may know of the network. Only its owner gets the links and the people. Blocking.
+    """Describe a hosted network's computers for the dashboard and, for its owner, its invitations and people. Blocking.
 
     Args:
         client: A member of a hosted network.
-        network: The network that the client's home hosts, if it hosts any.
+        network: The network that the client's home directory hosts, if it hosts any.
         with_members: Whether to add what each member has contributed, which takes a request for each.
 
     Raises:
@@ -41,7 +41,7 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
 
 
 def own_trainer_state(client: Client) -> TrainerState:
-    """Return what the trainer in the client's home is doing. That is `STOPPED` if there is none."""
+    """Return the state of this computer's trainer, such as training or paused. It is `STOPPED` if none is running."""
     states = (each.state for each in client.volunteer.status().trainers)
     return next((each for each in states if each is not TrainerState.STOPPED), TrainerState.STOPPED)
 
@@ -61,5 +61,5 @@ def _invitation(links: InvitationLinks) -> dict[str, Any]:
 
 @lru_cache(maxsize=64)
 def with_qr_code(link: str) -> dict[str, str]:
-    """Return a `link` together with its QR code as a data URL, under the key `image`."""
+    """Return a dictionary with a URL under the key `link`, and its QR code as an SVG data URL under the key `image`."""
     return {"link": link, "image": segno.make_qr(link).svg_data_uri(light="white", omitsize=True)}

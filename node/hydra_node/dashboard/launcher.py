@@ -14,9 +14,10 @@ _SNAP_BROWSERS = ("/snap/bin/firefox", "/snap/bin/chromium")
 
 
 def open_in_browser(link: str, home: Path) -> None:
-    """Open a link through a private file in Hydra's `home`. Does nothing without a desktop.
+    """Open a secret URL in the user's browser, without revealing it to other users. Does nothing without a desktop.
 
-    Every user can read the arguments of a browser's process, so the browser is given only the file's name.
+    Every user of a computer can read the arguments of a browser's process. So the browser is given only the name of a
+    private file that redirects to the URL. That file is in Hydra's `home` directory, if the browser may read there.
     """
     if not has_desktop():  # a text browser would take over the terminal
         return

@@ -1,4 +1,7 @@
-"""The JSON of the dashboard's pages. Amounts end in `_wei`, and are strings: JavaScript would round them."""
+"""Build the JSON that the dashboard's pages show: the overview, a job or a campaign, this machine, and tasks.
+
+The keys of amounts end in `_wei`. Their values are strings, because JavaScript would round such large numbers.
+"""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
@@ -37,7 +40,10 @@ _TRAINER_FIELDS = ("wallet", "state", "detail", "limits", "disk_limit", "message
 
 
 def overview(view: ChainView) -> dict[str, Any]:
-    """Return the latest jobs and campaigns, newest first, and also older ones that local wallets sponsor."""
+    """Return the JSON of the dashboard's overview: the latest training jobs and campaigns, newest first.
+
+    Older ones are included if a local wallet sponsors them.
+    """
     jobs = _latest(view, view.projection.trainings, MAX_JOBS)
     campaigns = _latest(view, view.projection.campaigns, MAX_CAMPAIGNS)
     return {
@@ -48,14 +54,14 @@ def overview(view: ChainView) -> dict[str, Any]:
 
 
 def _latest(view: ChainView, numbers: Iterable[int], count: int) -> list[int]:
-    """Return the `count` latest numbers, and as many older own ones, which other sponsors so cannot crowd out."""
+    """Return the `count` highest job IDs, and as many older ones of local wallets, so others cannot hide those."""
     ordered = sorted(numbers, reverse=True)
     own = [number for number in ordered[count:] if view.projection.jobs[number].sponsor in view.wallets]
     return ordered[:count] + own[:count]
 
 
 def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
-    """Return the page of a training job or a campaign, or None if there is no such job."""
+    """Return the JSON of the dashboard's page for the job or campaign with this ID, or None if there is none."""
     if number in view.projection.trainings:
         return (
             _status(view, number)
@@ -68,7 +74,7 @@ def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
 
 
 def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
-    """Return what this machine's trainers are doing, and what its wallets have earned by training."""
+    """Return the JSON of the page "This computer": what its trainers are doing, and what its wallets have earned."""
     earnings = earnings_of(view.history, view.wallets, status.trainers)
     return {
         "paused": status.paused,
@@ -81,7 +87,7 @@ def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]
 
 
 def describe_task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
-    """Return a task's status, and under the key `action` the fields of its form."""
+    """Return the JSON of one of the dashboard's background tasks: its status, and its form's fields under `action`."""
     described = msgspec.structs.asdict(status) | {"action": action}
     if outcome := status.result.get("outcome"):
         described["result"] = {"outcome": training.describe_outcome(msgspec.convert(outcome, Outcome))}
@@ -89,14 +95,22 @@ def describe_task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
 
 
 def model_inputs(export: Path) -> dict[str, Any]:
-    """Return what the script of the model in the folder `export` takes and, for a table, the columns of a row."""
+    """Describe the inputs of the exported model in the folder `export`, so that the dashboard can offer to try it.
+
+    Returns:
+        Under `inputs`, the placeholders of the arguments of its `predict.py`, such as TEXT or RECORDING. Under
+        `input_columns`, the columns of a row if the model takes a table.
+    """
     inputs = script_placeholders(export)
     recipe = load_record(export / RECIPE_FILE, NetworkRecipe) if inputs == ["ROWS.csv"] else None
     return {"inputs": inputs, "input_columns": with_role(recipe.columns, "input") if recipe else []}
 
 
 def describe_choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[dict[str, Any]]:
-    """Return the quick and the overnight choice for some `computers`, if the task with this `status` has a plan."""
+    """Return the JSON of a quick and an overnight version of a planned job, timed for the `computers` that are ready.
+
+    The list is empty unless `status` belongs to a task that has finished a plan.
+    """
     if status is None or "plan" not in status.result:
         return []
     plan = msgspec.convert(status.result["plan"], Plan)

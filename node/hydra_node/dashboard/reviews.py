@@ -1,4 +1,4 @@
-"""The routes through which a sponsor looks at a campaign's items, and drops, restores or corrects them."""
+"""The dashboard's routes through which a sponsor looks at a campaign's items, and drops, restores or corrects them."""
 
 import asyncio
 from collections.abc import Callable, Container, Mapping
@@ -42,9 +42,13 @@ class _Selection(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class ReviewApi:
-    """Serves the campaigns whose sponsor is among the local `wallets`. `names` says who is behind each address.
+    """The dashboard's routes with which a sponsor browses a campaign's items, and drops, restores or corrects them.
 
-    `on_change` is called with a campaign's number after each decision about it. It may block.
+    Attributes:
+        ledger: The items that this machine has fetched, and the decisions about them.
+        wallets: Returns the addresses of the local wallets. Only a campaign that one of them sponsors can be reviewed.
+        names: Returns the contributors' names, by address.
+        on_change: Called with a campaign's ID after each decision about it. It may block.
     """
 
     ledger: ReviewLedger

@@ -1,7 +1,7 @@
-"""The dashboard's routes, and who may use them.
+"""The dashboard's HTTP routes, and the secret key that protects them.
 
 Whoever has the key can act as the organizer, so the key must reach nobody else. It is in the fragment of the page's
-link, which a browser never sends. The page keeps it in the storage of its own origin, and shows it in a header, which
+link, which a browser never sends. The page keeps it in the storage of its own origin, and sends it in a header, which
 no other site can make a browser do. A cookie would not serve: browsers send it to every port of a computer, including
 that of another user's server.
 """
@@ -40,7 +40,15 @@ _HEADERS = {
 
 
 class Dashboard(WebServer):
-    """The dashboard's web application, which acts as the `client` for whoever shows the `key`."""
+    """The dashboard's HTTP server, which shows jobs and acts as the `client` for whoever sends the secret `key`.
+
+    Args:
+        client: The user as whom the dashboard acts.
+        watcher: Reads the chain for the pages.
+        runner: Runs the slow actions in worker processes.
+        reviews: The routes for reviewing a campaign's items.
+        key: The secret in the dashboard's link, which each request must send as a bearer token.
+    """
 
     def __init__(self, client: Client, watcher: ChainWatcher, runner: TaskRunner, reviews: ReviewApi, key: str) -> None:
         self._client = client
@@ -63,7 +71,10 @@ class Dashboard(WebServer):
         super().__init__(_STATIC, _HEADERS, routes, self._require_key, identify=self._identify_caller)
 
     def _identify_caller(self, request: web.Request) -> str:
-        """Name whoever shows the key. Another user's flood comes from the same address, and must not displace them."""
+        """Return a name for rate limits if a request has the key, or else "".
+
+        Another local user's flood comes from the same address, and must not displace the key's owner.
+        """
         shown = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ").encode(errors="replace")
         return "user" if hmac.compare_digest(shown, self._key) else ""
 

@@ -1,4 +1,4 @@
-"""A whole dashboard: its page, the peer through which it reads jobs, and the loop that keeps its tasks going."""
+"""Assemble and run the dashboard: its server, the peer that fetches for it, and the loop that runs its tasks."""
 
 import asyncio
 import contextlib
@@ -33,14 +33,19 @@ from hydra_node.session.operation import Operation
 from hydra_node.system import filesystem
 
 WEB = "127.0.0.1:0"
-"""A free port on loopback. On a known one, another user of the computer could pose as the page while it is down."""
+"""The dashboard's default address, which is any free port on loopback.
+
+On a fixed port, another user of the computer could pose as the dashboard while it is down, and so steal its key.
+"""
 TASK_CHECK_SECONDS = 2.0
 
 _log = logging.getLogger(__name__)
 
 
 def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] = ()) -> Operation[None]:
-    """Serve the dashboard in the background until it is canceled. The event `DashboardStarted` has its secret link.
+    """Serve the dashboard, a web page for following and running jobs, in the background until it is canceled.
+
+    The event `DashboardStarted` has its secret link.
 
     Args:
         client: Whose jobs the dashboard shows. On a hosted network, the dashboard also acts as this client.

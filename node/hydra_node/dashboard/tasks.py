@@ -1,8 +1,8 @@
-"""Actions that are saved on disk with their progress, so that neither a closed page nor a restart loses one.
+"""The dashboard's background tasks, which are saved on disk so that neither a closed page nor a restart loses one.
 
 A task is a folder with `action.json`, `status.json` and the action's files. A worker process does the work, and is the
 only writer of the status while it lives. A task that is running without a live worker has been interrupted, and gets a
-new worker. Being a process, a worker can be canceled at any point, and returns all of its memory when it is done.
+new worker. Unlike a thread, a process can be canceled at any point, and returns all of its memory when it is done.
 """
 
 import contextlib
@@ -26,11 +26,14 @@ from hydra_node.system import filesystem, supervisor
 from hydra_node.system.processes import python_command
 
 MAX_ATTEMPTS = 3
-"""How often one run of the dashboard starts a task whose workers die, as they would for lack of memory."""
+"""How many workers one run of the dashboard starts for a task, if they keep dying, as they would for lack of memory."""
 
 
 class TaskState(StrEnum):
-    """How far a task is. Only the export of a model is ever `WAITING`, for the end of its job's training."""
+    """The state of one of the dashboard's background tasks.
+
+    Only a model's export can be `WAITING`, for training to end.
+    """
 
     WAITING = auto()
     RUNNING = auto()
@@ -39,9 +42,10 @@ class TaskState(StrEnum):
 
 
 class TaskStatus(msgspec.Struct, kw_only=True):
-    """What the page shows of a task.
+    """The progress and the result of one of the dashboard's background tasks, as its worker saves them for the page.
 
     Attributes:
+        state: Whether the task is waiting, running, done or has failed.
         started_at: The Unix time at which the task was asked for.
         stage: What the worker is doing, or whom it waits for.
         notes: The remarks and warnings so far, such as which sentences were left out.
@@ -61,12 +65,12 @@ class TaskStatus(msgspec.Struct, kw_only=True):
 
 @dataclass(frozen=True)
 class SavedTask:
-    """The files of one task, in `folder`."""
+    """One of the dashboard's background tasks on disk: a `folder` with its action, status, uploads and output."""
 
     folder: Path
 
     def action(self) -> PageAction | None:
-        """Return what was asked for, or None if the task has been deleted."""
+        """Read the action that the task carries out. Return None if the task has been deleted."""
         action: PageAction | None = load_record(self.folder / "action.json", AnyAction)  # type: ignore[arg-type]  # a union
         return action
 
@@ -81,16 +85,20 @@ class SavedTask:
         return status is not None and status.state is TaskState.DONE
 
     def save(self, action: PageAction, state: TaskState = TaskState.RUNNING, error: str = "") -> None:
-        """Replace the task's action by a new request. Its uploads and any earlier output stay."""
+        """Write a new action into the task's folder, with a fresh status.
+
+        The task's uploads and any earlier output stay.
+        """
         filesystem.remove(self.folder / "status.json")  # after a crash, it would describe the new action
         save_record(self.folder / "action.json", action)
         self.save_status(TaskStatus(state=state, error=error))
 
     def save_status(self, status: TaskStatus) -> None:
+        """Replace the task's saved progress, which the page shows."""
         save_record(self.folder / "status.json", status)
 
     def has_plan(self, request_id: str) -> bool:
-        """Return whether the task's result is a plan that the request with this ID has made."""
+        """Return whether the task's result is the plan of a training job that the request with this ID has made."""
         action, status = self.action(), self.status()
         return bool(action and status and action.request_id == request_id and "plan" in status.result)
 
@@ -100,19 +108,24 @@ class SavedTask:
 
     @property
     def worker_file(self) -> Path:
-        """The file that names the worker's process."""
+        """The file that identifies the process that works on the task."""
         return self.folder / "worker.json"
 
     @property
     def has_worker(self) -> bool:
+        """Whether a worker process for the task is alive."""
         return supervisor.find(self.worker_file, object) is not None
 
 
 @dataclass
 class TaskRunner:
-    """Starts and stops the workers of the tasks in `folder`. `settings` are the variables that configure their client.
+    """Starts, restarts and stops the worker processes of the dashboard's background tasks.
 
     Start workers only from the event loop's thread: on Linux, a worker ends with the thread that has started it.
+
+    Attributes:
+        folder: The directory with one subdirectory for each task.
+        settings: The environment variables that configure the workers' `Client`.
     """
 
     folder: Path
@@ -122,10 +135,12 @@ class TaskRunner:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """Own the folder for the duration of the context. Then stop the workers, whose tasks go on in the next run.
+        """Lock the folder of tasks for the duration of the context, and stop all workers at its end.
+
+        Their tasks go on the next time that the dashboard runs.
 
         Raises:
-            HydraError: Another dashboard owns the folder. Each would give the same task a worker.
+            HydraError: Another dashboard has locked the folder. Each would give the same task a worker.
         """
         try:
             held = FileLock(self.folder / "lock").acquire(timeout=0)
@@ -145,7 +160,7 @@ class TaskRunner:
                     worker.stop()
 
     def tasks(self) -> dict[str, tuple[SavedTask, PageAction, TaskStatus]]:
-        """Return each task with its action and its status, by name."""
+        """Read all saved tasks from the disk, and return each with its action and its status, by the task's name."""
         found = {}
         for file in self.folder.glob("*/status.json"):
             task = SavedTask(file.parent)
@@ -155,14 +170,14 @@ class TaskRunner:
         return found
 
     def start(self, action: PageAction, uploads: Path | None = None) -> None:
-        """Begin an action in place of the last one of its kind.
+        """Save an action as a task, in place of the last one with the same name, and start a worker process for it.
 
         Args:
             action: What to do.
-            uploads: A folder of files that becomes the task's. Without it, the task keeps the files that it has.
+            uploads: A folder of files, which is moved into the task. Without it, the task keeps the files that it has.
 
         Raises:
-            HydraError: The last action of this kind is still running, or a job's plan is not the current one. Only a
+            HydraError: The last task with this name is still running, or a job's plan is not the current one. Only a
                 prediction stops the one before it.
         """
         task = SavedTask(filesystem.private_directory(self.folder / action.task_name))
@@ -184,7 +199,10 @@ class TaskRunner:
         self._start_worker(task)
 
     def resume_interrupted(self) -> None:
-        """Give a new worker to each running task that has none, or let it fail after `MAX_ATTEMPTS`."""
+        """Start a new worker for each running task whose worker has died.
+
+        After `MAX_ATTEMPTS`, mark the task as failed.
+        """
         self._workers = {task: each for task, each in self._workers.items() if each.process.poll() is None}
         for task, _, _ in self.tasks().values():
             # The status is read after the worker is known to be gone, since the worker may just have finished.
@@ -199,13 +217,18 @@ class TaskRunner:
                 task.save_status(TaskStatus(state=TaskState.FAILED, error=error))
 
     def delete(self, task: SavedTask) -> None:
-        """Stop a task if it runs, and delete it with all its files."""
+        """Stop a task's worker if it is running, and delete the task with all its files."""
         filesystem.remove(task.folder / "action.json")  # first, so that the task is not resumed
         supervisor.stop(task.worker_file)
         filesystem.remove(task.folder)
 
     def expire(self, campaign: int) -> None:
-        """Let a campaign's plan and its download fail, because they hold items that it no longer keeps. Blocking."""
+        """Delete the job plan and the dataset download that were made from a campaign's data, which has changed.
+
+        Blocking.
+
+        Call this after an item was dropped, corrected or withdrawn. The tasks then fail with a request to repeat them.
+        """
         for task, action, status in self.tasks().values():
             if action.copied_campaign == campaign and status.state is not TaskState.FAILED:
                 self.delete(task)

@@ -1,4 +1,4 @@
-"""A training job's row in the overview, and its progress, curves and audits."""
+"""Build the JSON with which the dashboard shows a training job: its progress, curves, scores, audits and pay."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ _NO_RESULT = SettlementDocument([])
 
 
 def describe_summary(view: ChainView, number: int) -> dict[str, Any]:
-    """Return a job's title, progress, spend and validation score."""
+    """Return the JSON of a training job's row in the overview: its title, progress, cost and validation score."""
     spec = _spec(view, number)
     head = certified_head_of(view.history, number)
     return {
@@ -51,7 +51,7 @@ def describe_summary(view: ChainView, number: int) -> dict[str, Any]:
 
 
 def scored_jobs(view: ChainView) -> list[dict[str, Any]]:
-    """Return the latest jobs whose models this machine has assessed, newest first, with the result of each."""
+    """Return the JSON of the latest jobs whose models this machine has compared with a baseline, newest first."""
     jobs = []
     for number in sorted(view.projection.trainings, reverse=True)[:MAX_SCORED_JOBS]:
         best = view.run_of(number).curve().best
@@ -73,13 +73,14 @@ def is_trained(view: ChainView, number: int) -> bool:
 
 
 def describe_details(view: ChainView, number: int) -> dict[str, Any]:
-    """Return the sections of a training job's page."""
+    """Return the JSON of a training job's page: its summary, curves, scores, and the trainers' conduct and pay."""
     terms = view.projection.trainings[number]
     spec = _spec(view, number)
     result = view.projection.rewards.get(number)
     loaded = _document(view, number, result) if result else CachedDocument(_NO_RESULT)
     final = audited = loaded.value or _NO_RESULT
     current = view.projection.rounds.get(number)
+    # A result that can still be appealed is newer than the final one. The page shows it, and marks it as not final.
     if current and current.appeal_end:
         proposed = view.history.find(events.ResultProposed, job_id=number)[-1].result
         audited = _document(view, number, proposed).value or final
@@ -107,7 +108,7 @@ def describe_details(view: ChainView, number: int) -> dict[str, Any]:
 
 
 def _spent(view: ChainView, number: int, spec: TrainingSpec | None, head: CertifiedHead) -> int:
-    """Return a job's pay and fees in wei. Until it ends, every certified step counts as a full batch."""
+    """Return a job's pay and fees in wei. Until it ends, this is an estimate, in which each step has a full batch."""
     job = view.projection.jobs[number]
     if job.ended_at:
         return job.reward - view.history.find(events.JobEnded, job_id=number)[0].refund
@@ -139,7 +140,10 @@ def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: 
 
 
 def _progress(view: ChainView, number: int, head: CertifiedHead) -> dict[str, Any]:
-    """Count the certified steps, and extrapolate the end of training from the latest moves of the committee."""
+    """Count the certified steps, and extrapolate the end of training from the times of the latest certificates.
+
+    A job has stalled if no certificate has come for twice as long as usual.
+    """
     job = view.projection.jobs[number]
     terms = view.projection.trainings[number]
     progress = {"steps": terms.steps, "certified": head.step}
@@ -186,7 +190,7 @@ def _curves(
 
 
 def _validation(curve: ValidationCurve) -> dict[str, Any] | None:
-    """Return the figure by which a job is judged, at its best checkpoint, and the baseline in the same metric."""
+    """Return a job's validation score at its best checkpoint, and the baseline's score in the same metric."""
     best = curve.best
     scored = curve.score_at(best) if best else None
     if best is None or scored is None:
@@ -205,7 +209,7 @@ def _validation(curve: ValidationCurve) -> dict[str, Any] | None:
 
 
 def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | None:
-    """Return the report on a job's best checkpoint or, until that is compared with it, the job's baseline."""
+    """Return the comparison of a job's best checkpoint with its baseline or, until then, the baseline's score."""
     assessment = view.assessment_of(curve.best.checkpoint) if curve.best else None
     if assessment:
         conclusion, *scores = validation_text.describe_assessment(assessment)
@@ -267,7 +271,10 @@ def _trainers(view: ChainView, number: int, head: CertifiedHead, document: Settl
 
 
 def describe_outcome(outcome: Outcome | None) -> dict[str, Any] | None:
-    """Return a job's results on the sponsor's test set, with a bounded number of slices, in `sections`."""
+    """Convert a model's evaluation results to the JSON that the dashboard shows. None stays None.
+
+    The scores by class and by group are arranged in `sections`, each with a limited number of rows.
+    """
     if outcome is None:
         return None
     fields = msgspec.structs.asdict(outcome) | {

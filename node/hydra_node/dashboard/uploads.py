@@ -1,4 +1,4 @@
-"""Receive the files of a form, which may be a folder of thousands of photos, straight to the disk."""
+"""Receive the files of a dashboard's form, which may be a folder of thousands of photos, straight to the disk."""
 
 import shutil
 from pathlib import Path
@@ -15,12 +15,12 @@ _CHUNK_BYTES = 2**20
 
 
 async def receive(form: MultipartReader, size: int, folder: Path) -> int:
-    """Save the remaining parts of a multipart form as `folder/FIELD/FILENAME`, and return their number.
+    """Save the remaining files of a multipart form as `folder/FIELD/FILENAME`, and return how many there were.
 
     Args:
         form: The request's body. The name of a file may include the folders that it was in.
         size: The length of that body in bytes.
-        folder: An empty folder, given as an absolute path without links.
+        folder: An empty folder, given as an absolute path without symbolic links.
 
     Raises:
         HydraError: The disk is too full, there are too many files, or one has an unusable name.

@@ -1,4 +1,4 @@
-"""The state of the chain from which pages are built."""
+"""Read the chain and this machine's records into one snapshot, from which the dashboard builds its pages."""
 
 import contextlib
 import threading
@@ -26,14 +26,18 @@ _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of th
 
 @dataclass(frozen=True, slots=True)
 class ChainView:
-    """The chain at the time `now`, and what this machine knows besides.
+    """A snapshot of the chain, and of what this machine knows besides, for building a page of the dashboard.
 
     Attributes:
+        training_registry: The address of the contract that records training jobs.
+        now: The chain's time, in Unix seconds.
+        history: The contracts' events.
+        projection: The state of all jobs, as it follows from those events.
         load: A `DocumentCache.load`, which returns a document from IPFS without waiting for it.
         wallets: The names of the local wallets, by address.
         names: The names of a hosted network's people and members, by address. Only its owner learns them.
-        reviews: What this machine has received of campaigns.
-        run_of: Returns the checkpoints and the curve that this machine has of a job, given its number.
+        reviews: The campaigns' items that this machine has fetched, and the decisions about them.
+        run_of: Returns the checkpoints and the validation curve that this machine has of a job, given its ID.
         outcome_of: Returns a checkpoint's results on a test set, given its CID.
         assessment_of: Returns a checkpoint's comparison with its baseline, given its CID.
     """
@@ -54,16 +58,23 @@ class ChainView:
 
     @property
     def is_hosted(self) -> bool:
-        """Whether a host runs the network, so that its tokens are only credits."""
+        """Whether the chain belongs to a hosted network, whose tokens are only credits, and not to a public one."""
         return self.chain_id == HOSTED_CHAIN
 
     def name(self, account: str) -> str:
-        """Return who is behind an account, or else its abbreviated address."""
+        """Return the name of the person, member or local wallet with this address, or else the abbreviated address."""
         return self.names.get(account) or self.wallets.get(account) or f"{account[:6]}…{account[-4:]}"
 
 
 class ChainWatcher:
-    """Follows the chain for the dashboard. `wallets` names the local wallets by address; `home` has the evaluations."""
+    """Follows the chain for the dashboard, and provides a `ChainView` for each page that it builds.
+
+    Args:
+        client: Reads the chain.
+        ipfs: Fetches the jobs' and campaigns' documents in the background.
+        wallets: Returns the names of the local wallets, by address.
+        home: Hydra's home directory, which holds the checkpoints, evaluations and reviews.
+    """
 
     def __init__(
         self, client: ChainClient, ipfs: IpfsClient, wallets: Callable[[], dict[str, str]], home: Path
@@ -89,7 +100,11 @@ class ChainWatcher:
 
     @contextlib.contextmanager
     def snapshot(self, *, overview: bool) -> Iterator[ChainView]:
-        """Read the chain for the overview or for one job's page, and keep other threads from advancing it. Blocking."""
+        """Poll the chain and yield a view of it, which no other thread of the dashboard advances meanwhile. Blocking.
+
+        Args:
+            overview: Whether the view is for a list of jobs, and not for one job's page. Each has its own cache.
+        """
         client = self._client
         with self._lock:
             client.history.poll()

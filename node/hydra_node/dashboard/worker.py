@@ -1,4 +1,4 @@
-"""The process that does one of the dashboard's tasks: `python -m hydra_node.dashboard.worker FOLDER`."""
+"""The process that carries out one of the dashboard's tasks: `python -m hydra_node.dashboard.worker FOLDER`."""
 
 import os
 import signal
@@ -48,7 +48,10 @@ class _Reporter:
 
 
 def run(task: SavedTask) -> None:
-    """Do a task, and save its result or its error. Any failure other than a `HydraError` is left to a new worker."""
+    """Carry out the action of one of the dashboard's saved tasks, and save its result or its error.
+
+    Any exception other than a `HydraError` ends this process, and the dashboard then starts a new worker.
+    """
     action, earlier = task.action(), task.status()
     if action is None or earlier is None:
         return
@@ -64,6 +67,8 @@ def run(task: SavedTask) -> None:
         return True  # the button was the answer
 
     try:
+        # The action writes to a draft folder that replaces the output only on success, so no download is ever half
+        # written.
         filesystem.remove(draft)
         draft.mkdir()
         with extras.explained():

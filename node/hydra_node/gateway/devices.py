@@ -1,4 +1,4 @@
-"""An operator's handle on the devices that may compute for its gateway."""
+"""The API with which the operator of a public gateway invites and revokes the devices that may compute gradients."""
 
 import contextlib
 import sqlite3
@@ -17,13 +17,21 @@ MAX_AT_ONCE = 256
 
 
 class GatewayDevices:
-    """Invites devices to the gateway of a `client`'s wallet. A running gateway applies changes from its next step."""
+    """Manages the invitations that let phones and browsers compute gradients for a public gateway.
+
+    The gateway may be running in another process. It applies a change from its next training step.
+
+    Args:
+        client: A client with the same wallet and data directory as the gateway.
+    """
 
     def __init__(self, client: Client) -> None:
         self._session = client.session
 
     def invite(self, count: int = 1) -> list[Invitation]:
-        """Make links, each of which serves one device. A false result of such a device can cost you a job's stake.
+        """Ask for confirmation, and create links that each let one device compute for the gateway.
+
+        Invite only devices that you trust: one false result can cost you the stake that backs a job.
 
         Args:
             count: The number of invitations to create.
@@ -47,12 +55,22 @@ class GatewayDevices:
             return [invitations.create(db) for _ in range(count)]
 
     def invitations(self) -> list[Invitation]:
-        """Return all invitations, without their links. Raises HydraError if this wallet has never run a gateway."""
+        """List the invitations that were created for devices, oldest first.
+
+        Their links are secret, and are not included.
+
+        Raises:
+            HydraError: This wallet has never run a gateway.
+        """
         with self._transaction() as db:
             return invitations.list_all(db)
 
     def revoke(self, number: int) -> None:
-        """End an invitation. A device that has used it keeps its pay, and gets no more work. Raises HydraError."""
+        """Revoke the invitation with this number. A device that has used it keeps its pay, but gets no more work.
+
+        Raises:
+            HydraError: There is no such invitation, or this wallet has never run a gateway.
+        """
         with self._transaction() as db:
             invitations.revoke(db, number)
 

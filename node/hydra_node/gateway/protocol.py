@@ -1,8 +1,8 @@
-"""The messages between a gateway and the browsers that compute for it.
+"""The WebSocket messages between a gateway and the browsers that compute gradients for it.
 
-The gateway opens a WebSocket with a nonce, and the browser answers with a signed `_Hello`. The gateway then sends
-binary assignments, which the browser answers in order, and empty texts as heartbeats. Signatures are EIP-191 personal
-messages, and numbers are little-endian.
+When a socket opens, the gateway sends a random nonce, and the browser answers with a signed `_Hello`. The gateway then
+sends binary assignments, which the browser answers in order, and empty text messages as heartbeats. Signatures are
+EIP-191 personal messages, and numbers are little-endian. The browser's side is static/compute/messages.js.
 """
 
 import gzip
@@ -29,24 +29,25 @@ Signature = Annotated[str, msgspec.Meta(pattern=r"^0x[0-9a-f]{130}\Z")]
 
 
 class InvalidMessageError(HydraError):
-    """A browser's message is malformed or not signed by its key."""
+    """A WebSocket message from a browser is malformed, or does not have that browser's signature."""
 
 
 class _Hello(msgspec.Struct):
-    """A browser's lowercase address, and its signature of the `session_text`."""
+    """A browser's first message: its lowercase address, and its signature of the `session_text`."""
 
     address: Address
     signature: Signature
 
 
 class Assignment(NamedTuple):
-    """A micro-batch for a browser.
+    """A micro-batch whose gradient the gateway asks a browser to compute.
 
     Attributes:
-        number: Identifies the assignment in the browser's signature.
-        batch: The samples.
-        parameters: The weights, or None if they are those of the browser's previous assignment.
-        seconds: The time in which its answer is expected. None marks a trial, which only measures the device.
+        number: Identifies the assignment. The browser signs it together with the result.
+        batch: The micro-batch's input tensors.
+        parameters: The model's trainable weights, or None if they are those of the browser's previous assignment.
+        seconds: The time within which the result is expected. None marks an unpaid trial, which only measures the
+            device's speed.
     """
 
     number: int
@@ -56,7 +57,13 @@ class Assignment(NamedTuple):
 
 
 class SignedResult(NamedTuple):
-    """A browser's `gradient`, the `digest` of it that it has signed, and the `seconds` that it claims to have taken."""
+    """A browser's answer to an assignment, whose signature has been verified.
+
+    Attributes:
+        gradient: The gradient of the micro-batch, with its loss. Nothing says yet that it is correct.
+        digest: The `result_digest` of the gradient, which the browser has signed.
+        seconds: How long the browser claims to have computed.
+    """
 
     gradient: Gradient
     digest: str
@@ -64,17 +71,25 @@ class SignedResult(NamedTuple):
 
 
 def signer_of(text: str, signature: str) -> str:
-    """Return the lowercase address that made a `Signature`, or an empty string if it is invalid."""
+    """Return the lowercase address that has signed `text` with an EIP-191 signature, or "" if that is invalid."""
     return (recover_signer(text.encode(), bytes.fromhex(signature[2:])) or "").lower()
 
 
 def session_text(gateway: str, job_id: int, nonce: str, address: str) -> str:
-    """Return the text that identifies a connection in all of a browser's signatures."""
+    """Return the text that a browser includes in everything that it signs on one WebSocket.
+
+    It names the gateway, the job, the socket's random nonce and the browser's address, so that a signature cannot be
+    replayed on another connection.
+    """
     return f"hydra-worker:{gateway.lower()}:{job_id}:{nonce}:{address}"
 
 
 def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> str:
-    """Return the lowercase address of the browser that signed a `_Hello`. Raises InvalidMessageError."""
+    """Verify the signed greeting with which a browser opens a WebSocket, and return the browser's lowercase address.
+
+    Raises:
+        InvalidMessageError: The greeting is malformed, or was not signed for this gateway, job and nonce.
+    """
     try:
         hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=_Hello)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -85,7 +100,11 @@ def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> str:
 
 
 def encode_micro_batch(batch: MicroBatch) -> bytes:
-    """Return gzip of: a header's length (uint32), the JSON header, and the elements of each tensor that it lists."""
+    """Serialize a micro-batch's input tensors for a browser.
+
+    The result is the gzip of three parts: the length of a header as a uint32, that header in JSON, and the raw elements
+    of each tensor that the header lists.
+    """
     tensors = [(name, tensor.dtype.name, tensor.shape) for name, tensor in batch.inputs.items()]
     header = msgspec.json.encode({"bucket": batch.bucket, "tensors": tensors})
     elements = b"".join(tensor.tobytes() for tensor in batch.inputs.values())
@@ -93,7 +112,10 @@ def encode_micro_batch(batch: MicroBatch) -> bytes:
 
 
 def assignment_message(assignment: Assignment) -> bytes:
-    """Encode an assignment. A trial states no samples, since it pays for none."""
+    """Serialize an assignment as a binary WebSocket message: a header, any new weights, and the micro-batch.
+
+    The header of an unpaid trial states zero samples, so that the page does not count it as work.
+    """
     number, batch, parameters, seconds = assignment
     if parameters is None:
         parameters = np.zeros(0, np.float32)
@@ -102,12 +124,15 @@ def assignment_message(assignment: Assignment) -> bytes:
 
 
 def result_bytes(parameters: int) -> int:
-    """Return the size of a result for a model with this many trainable parameters."""
+    """Return the size in bytes of a browser's result message, for a model with this many trainable parameters."""
     return _RESULT.size + 4 * (parameters + TRACE_SIZE + 1)
 
 
 def result_digest(result: Gradient) -> str:
-    """Return the SHA-256 of a gradient, its trace and its loss. A browser signs it, and a check compares it."""
+    """Return the SHA-256, in hexadecimal, of a micro-batch's gradient, execution trace and loss.
+
+    A browser signs this digest. The gateway checks a result by recomputing it and comparing the two digests.
+    """
     digest = hashlib.sha256(result.vector.data)
     digest.update(result.trace.data)
     digest.update(np.float32(result.loss).tobytes())
@@ -115,17 +140,17 @@ def result_digest(result: Gradient) -> str:
 
 
 def read_result(data: bytes, text: str, signer: str, number: int, parameters: int) -> SignedResult:
-    """Decode and authenticate a result.
+    """Decode a browser's binary result message, and verify its signature. The gradient itself is not checked.
 
     Args:
-        data: The message.
+        data: The WebSocket message.
         text: The connection's `session_text`.
         signer: The browser's lowercase address.
         number: The number of the assignment that the result must answer.
-        parameters: The gradient's length.
+        parameters: The number of the model's trainable parameters, which is the gradient's length.
 
     Raises:
-        InvalidMessageError: The size, the number or the signature is wrong.
+        InvalidMessageError: The size, the number, the signature or the claimed time is wrong.
     """
     if len(data) != result_bytes(parameters):
         raise InvalidMessageError(f"a result has {len(data)} bytes", expected=str(result_bytes(parameters)))

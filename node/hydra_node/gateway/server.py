@@ -1,4 +1,4 @@
-"""The gateway's page and its address. It has no sessions and sets no cookies."""
+"""The gateway's HTTP server, which serves the page for phones, and helpers for its URL and its TLS certificate."""
 
 import hashlib
 import logging
@@ -39,10 +39,14 @@ _log = logging.getLogger(__name__)
 
 
 class Gateway(WebServer):
-    """The page that phones open, with the `routes` of a `PublicDataApi` and a `ComputeService`.
+    """The HTTP server of the page on which phones and browsers give data and compute. It sets no cookies.
 
-    With `access`, it is a host's page, and serves only people who show their link. Without a `translation`, the page is
-    in English.
+    Args:
+        routes: The API routes, such as those of a `PublicDataApi` and a `ComputeService`.
+        public_url: The URL that browsers use, if it has a DNS name or belongs to a reverse proxy.
+        behind_proxy: Whether to take the clients' addresses from the header X-Forwarded-For.
+        access: Given for the page of a hosted network, whose API then serves only people who show their personal link.
+        translation: The page's texts in another language. Without it, the page is in English.
     """
 
     def __init__(
@@ -60,7 +64,8 @@ class Gateway(WebServer):
             scripts["/static/site.js"] = b"export const isHosted = true;"
             routes = [*routes, *access.routes()]
             middlewares.append(access.guard)
-        # A public gateway's page does not use it, but one that was a host's would otherwise never be replaced.
+        # Only a host's page registers this service worker. A public gateway serves it too, because a browser that knows
+        # the address as a host's page would otherwise keep showing its cached copy.
         routes = [*routes, web.get("/offline.js", self._serve_worker)]
         self._scripts = scripts
         routes = [*routes, *(web.get(path, partial(_serve_script, each)) for path, each in scripts.items())]
@@ -74,7 +79,11 @@ class Gateway(WebServer):
 
     @cached_property
     def _service_worker(self) -> bytes:
-        """The script that starts static/offline.js. It changes with any of the page's files, scripts and headers."""
+        """The script that starts static/offline.js with the list of files to cache.
+
+        It includes a digest of the page's files and headers, so browsers install it again whenever any of those
+        changes.
+        """
         files = {f"/static/{name}": each for name, each in self._files.items() if name.endswith(_OFFLINE_SUFFIXES)}
         contents = files | {"/": self._files["index.html"]} | self._scripts
         digest = hashlib.sha256(msgspec.json.encode([contents, HEADERS], order="sorted")).hexdigest()
@@ -88,7 +97,7 @@ async def _serve_script(script: bytes, _request: web.Request) -> web.StreamRespo
 
 @web.middleware
 async def _hide_endpoint(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Keep an RPC endpoint's errors from visitors, because even its host name can hold an API key."""
+    """Hide the errors of the chain's RPC endpoint from visitors, because even its host name can hold an API key."""
     try:
         return await handler(request)
     except (RpcError, RpcUnavailableError) as error:
@@ -97,7 +106,15 @@ async def _hide_endpoint(request: web.Request, handler: Handler) -> web.StreamRe
 
 
 def load_certificate(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    """Return a TLS context for PEM files, or None if there are none. Raises HydraError."""
+    """Load a certificate and its private key from PEM files into a TLS context for a server.
+
+    Args:
+        certificate: The certificate chain. If both arguments are None, the result is None, which means plain HTTP.
+        key: The private key, or None if the certificate's file also holds it.
+
+    Raises:
+        HydraError: A file is missing or invalid.
+    """
     if certificate is None and key is None:
         return None
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -111,7 +128,10 @@ def load_certificate(certificate: Path | None, key: Path | None) -> ssl.SSLConte
 
 
 def listen_url(host: str, port: int, *, secure: bool) -> str:
-    """Return the URL of a listen address. For a wildcard, this has the address of the default route."""
+    """Return the URL at which browsers reach a server that listens on this IP address and port, with HTTPS if `secure`.
+
+    A wildcard such as 0.0.0.0 is replaced by this machine's address on its default route.
+    """
     if ip_address(host).is_unspecified:
         host = default_route_host()
     scheme = "https" if secure else "http"
@@ -120,5 +140,5 @@ def listen_url(host: str, port: int, *, secure: bool) -> str:
 
 
 def is_loopback(url: str) -> bool:
-    """Return whether only this computer can open a `listen_url`."""
+    """Return whether a URL has a loopback IP address, so that no other device can open it."""
     return "://127." in url or "://[::1]" in url

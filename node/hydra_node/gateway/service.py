@@ -1,4 +1,4 @@
-"""A whole gateway: the page, the relayer of submissions, and a trainer that shares its work with browsers."""
+"""Assemble and run a gateway: its page, its relayer of submissions, and a trainer that shares work with browsers."""
 
 import asyncio
 import contextlib
@@ -46,15 +46,18 @@ from hydra_node.session.registry import Registration
 from hydra_node.system.options import Flag, Options
 
 MIN_PAYOUT = "0.001"
+"""The fewest tokens that the gateway transfers to a browser. Less is not worth the gas, and is saved up."""
 PROBATION = 8
-"""How many of a tab's first results a host's page recomputes. If validators expel the page, the job may have no other
-trainer."""
+"""How many of each browser connection's first results a host's page recomputes, in addition to its random checks.
+
+One false result can get the page expelled from a job, and the job may have no other trainer.
+"""
 RESTART_SECONDS = 60.0  # after which a host's page trains again, if its trainer has failed
 
 
 @dataclass(frozen=True, kw_only=True)
 class GatewayOptions(Options):
-    """Where a gateway serves, and what it may spend on its visitors."""
+    """The settings of a gateway: where it serves its page, what it may spend on its visitors, and whether it trains."""
 
     web: str = "127.0.0.1:8480"
     """HOST:PORT of the page; 0.0.0.0:8480 for other devices."""
@@ -99,11 +102,20 @@ def run_gateway(
     people: HostedPeople | None = None,
     more_routes: Sequence[AbstractRouteDef] = (),
 ) -> Operation[None]:
-    """Start a gateway in the background, through which browsers give data and compute until it is canceled.
+    """Start a gateway in the background: a web page through which browsers give data and compute, until it is canceled.
 
-    The client's wallet pays the visitors' fees, bonds and gas. The event `GatewayStarted` has the page's URL.
-    With `people`, the gateway is a host's own page. It then serves only those people, keeps to no budget, and lets them
-    check one another's recordings. It trains only while one of them lends it a tab. It also serves `more_routes`.
+    The event `GatewayStarted` has the page's URL.
+
+    Args:
+        client: Its wallet pays the visitors' fees, bonds and gas, and provides the stake for training.
+        options: The page's address and budgets.
+        people: Given only by a hosted network, for its own page. The gateway then serves only these people, keeps to no
+            budget, and lets them check one another's recordings. It trains only while one of them lends it a browser
+            tab.
+        more_routes: Further HTTP routes to serve at the same address.
+
+    Raises:
+        HydraError: An option is invalid, or the user declines to stake.
     """
     address, port = parse_listen(options.web)
     tls = load_certificate(options.certificate, options.key)
@@ -130,6 +142,7 @@ def run_gateway(
         train = partial(train_within, limits, host, chain, trainer, session=session, me=me, report=report)
         while stake:
             await _train_until_it_ends(train, payouts, compute.tabs, report)
+        # A gateway without a stake only collects data. Returning would end the race below, and with it the page.
         await asyncio.Event().wait()
 
     async def run(report: Listener) -> None:
@@ -175,7 +188,7 @@ def run_gateway(
 async def _train_until_it_ends(
     train: Callable[[], Awaitable[None]], payouts: Payouts, tabs: VolunteerTabs | None, report: Listener
 ) -> None:
-    """Run a gateway's trainer. After a failure that the gateway survives, return once the trainer may start again."""
+    """Run a gateway's trainer. If it fails in a way that the gateway survives, return once it may be started again."""
     try:
         await train()
     except BannedError as error:

@@ -1,4 +1,4 @@
-"""The page in another language. An operator fills in a copy of `WORDS_FILE`, which lists every English text."""
+"""Translations of the gateway's page. An operator fills in a copy of `WORDS_FILE`, which lists every English text."""
 
 import re
 from pathlib import Path
@@ -16,12 +16,12 @@ _LanguageTag = Annotated[str, msgspec.Meta(pattern=r"\A[a-z]{2,3}(-[A-Z][a-z]{3}
 
 
 class Translation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The contents of a translation file.
+    """The texts of the gateway's page in another language, as an operator provides them in a JSON file.
 
     Attributes:
         language: A BCP 47 tag, such as "sw" or "pt-BR".
         direction: "rtl" for a script that runs from right to left, which also mirrors the layout.
-        words: The translation of each English text. One that is empty or absent stays English.
+        words: The translation of each English text. A text whose translation is empty or absent stays English.
     """
 
     language: _LanguageTag
@@ -30,7 +30,12 @@ class Translation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @classmethod
     def load(cls, file: Path) -> Self:
-        """Read and check a JSON file. Raises HydraError."""
+        """Read a translation from a JSON file, and check that each text keeps its {placeholders}.
+
+        Raises:
+            HydraError: The file is unreadable or malformed, or a translated text has other placeholders than the
+                English.
+        """
         try:
             with file.open(encoding="utf-8-sig") as opened:  # some editors on Windows write a byte order mark
                 translation = msgspec.json.decode(opened.read(MAX_FILE_BYTES), type=cls)
@@ -49,13 +54,16 @@ class Translation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return translation
 
     def describe_gaps(self) -> str:
-        """Return a note about the page's texts that stay English, or "" if there are none."""
+        """Return a note that says how many of the page's texts are not translated, or "" if all of them are."""
         missing = [english for english in self.load(WORDS_FILE).words if not self.words.get(english)]
         if not missing or self.language == "en":
             return ""
         return f"the translation leaves {len(missing)} of the page's texts in English, such as {missing[0]!r}"
 
     def to_module(self) -> bytes:
-        """Return the script that replaces static/translation.js. Texts that the page no longer has are left out."""
+        """Return the translation as a JavaScript module, which the server sends in place of static/translation.js.
+
+        Texts that the page no longer has are left out.
+        """
         words = {english: self.words[english] for english in self.load(WORDS_FILE).words if self.words.get(english)}
         return b"export default %b;" % msgspec.json.encode(msgspec.structs.replace(self, words=words))

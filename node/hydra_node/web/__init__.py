@@ -1,4 +1,5 @@
-"""What the dashboard and the gateway share: an HTTP `server`, and a `cache` that reads documents in the background.
+"""The HTTP building blocks that Hydra's two web pages share: the gateway's page for phones, and the dashboard.
 
-Start at `server`. This package has no pages of its own.
+Start at `server`, an aiohttp server that rejects other sites and limits what one client can hold. `cache` fetches
+documents from IPFS in the background, so that no request waits for a peer. This package has no page of its own.
 """

@@ -1,4 +1,4 @@
-"""A cache that reads documents in the background, so that no request of a page waits for a peer."""
+"""A cache that fetches documents from IPFS in background threads, so that no request to a web page waits for a peer."""
 
 import logging
 import math
@@ -15,11 +15,11 @@ from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 RETRY_DELAY = 15.0
-"""Delay before retrying a failed fetch. A document that is malformed or too large is never read again."""
+"""The seconds before a failed fetch is tried again. A document that is malformed or too large is not retried."""
 MAX_ENTRIES = 256
 MAX_PENDING = 64
 ENTRY_BYTES = 2 * 2**20
-"""A value that has `nbytes` counts as one further entry for each time that it holds this many bytes."""
+"""A cached value with an `nbytes` attribute takes one more of the cache's entries for each multiple of this size."""
 WORKERS = 4
 T = TypeVar("T")
 log = logging.getLogger(__name__)
@@ -27,31 +27,45 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class CachedDocument(Generic[T]):
-    """A value, or why it is missing. Both are empty during the first attempt."""
+    """What a `DocumentCache` has for one document so far. Both fields are empty while the first fetch is in progress.
+
+    Attributes:
+        value: The parsed document, once it has arrived.
+        error: Why the latest attempt to fetch the document has failed.
+    """
 
     value: T | None = None
     error: str = ""
 
 
 class DocumentCache:
-    """A thread-safe, non-blocking LRU cache that fetches missing values in the background."""
+    """A thread-safe LRU cache of parsed IPFS documents, whose lookups never block.
+
+    A lookup that misses starts a fetch in a background thread. The web pages poll, so a later request gets the value.
+    """
 
     def __init__(self, ipfs: IpfsClient, max_entries: int = MAX_ENTRIES) -> None:
         self._ipfs = ipfs
         self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
         self._lock = threading.Lock()
-        # Each value is stored with the time at which to retry.
+        # Each value is stored with the monotonic time at which to fetch it again, which is infinite after a success.
         self._cache: LRUCache[Hashable, tuple[CachedDocument[Any], float]] = LRUCache(
             max_entries, lambda entry: min(max_entries, 1 + getattr(entry[0].value, "nbytes", 0) // ENTRY_BYTES)
         )
         self._pending: set[Hashable] = set()
 
     def close(self) -> None:
-        """Cancel queued fetches."""
+        """Cancel the fetches that have not started yet, without waiting for those that have."""
         self._workers.shutdown(wait=False, cancel_futures=True)
 
     def load(self, read: Callable[..., T], *args: Hashable) -> CachedDocument[T]:
-        """Return the cached result of `read(ipfs, *args)`. On a cache miss, start that call."""
+        """Return the cached result of `read(ipfs, *args)` at once. If there is none, start that call in the background.
+
+        Args:
+            read: A blocking function that fetches and parses a document. It is part of the cache's key, so it must be
+                the same object in each call, and not a new lambda.
+            args: The arguments of `read` after the IPFS client.
+        """
         key = (read, args)
         with self._lock:
             known, retry_at = self._cache.get(key) or (CachedDocument(), 0.0)

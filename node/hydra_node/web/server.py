@@ -1,4 +1,9 @@
-"""The HTTP server of the dashboard and the gateway. It rejects other sites, and bounds what a client can hold."""
+"""The HTTP server of the dashboard and the gateway, and helpers that parse their requests.
+
+The server may face the internet from a laptop, without a reverse proxy. So it adds two things to aiohttp. It rejects
+requests that other sites make through their visitors' browsers. And it limits the connections, requests and memory that
+one client can hold, in such a way that a flood displaces only its sender.
+"""
 
 import asyncio
 import contextlib
@@ -29,23 +34,28 @@ T = TypeVar("T")
 
 MAX_CONNECTIONS = 2048
 BACKLOG = 2048
-"""Connections that may wait to be accepted. Any further one loses its first packets, and may be closed as silent."""
+"""How many connections may wait to be accepted. A further one loses its first packets, and may be closed as idle."""
 ACCEPT_BURST = 32
-"""Connections accepted in one turn of the event loop. With one a turn, a busy server would fall behind a flood."""
+"""The most connections accepted in one iteration of the event loop. With only one, a busy server would fall behind."""
 MAX_REQUESTS = 2 * MAX_CONNECTIONS
-"""Limit on the requests in progress, which outlive a client that hangs up."""
+"""The most requests in progress. Limiting connections is not enough, since a handler goes on after its client hangs up.
+"""
 MAX_CALLER_REQUESTS = 32
-"""Limit on the requests in progress of one identified caller. A page makes a few at a time."""
+"""The most requests in progress of one authenticated caller. A page makes only a few at a time."""
 SURE_CALLER_REQUESTS = 4
-"""What an identified caller may have in progress even if others, such as one person's many names, hold all places."""
+"""How many requests an authenticated caller may have in progress even if others have used up `MAX_REQUESTS`."""
 MAX_BODY_BYTES = 4096
-"""Limit of `request.read()`. A handler that takes more reads `request.content` and sets its own limit."""
+"""The largest body that `request.read()` returns. A handler that takes more reads `request.content` with its own limit.
+"""
 MAX_HEAD_BYTES = 32 << 10
-"""The most that a client may send in a row without completing a request's headers or adding to its body."""
+"""The most bytes that a client may send in a row without completing a request's headers or adding to its body."""
 IDLE_SECONDS = 20.0
-"""Time for a TLS handshake, and for each request's headers."""
+"""How long a client may take for a TLS handshake, for a request's headers, or for a small JSON body."""
 UNCOUNTED = "uncounted"
-"""The name of a route that bounds its own WebSockets. No flood of other connections or requests displaces them."""
+"""Give this name to a route to exempt it from the server's limits on requests and, for WebSockets, on connections.
+
+Such a route must limit its WebSockets itself. In return, no flood of other requests can close them.
+"""
 _READ_BYTES = 2**16
 _TYPES: Final = {
     ".html": "text/html; charset=utf-8",
@@ -107,7 +117,7 @@ class _Connection(web.RequestHandler):
 
 
 def client_key(request: web.Request) -> str:
-    """Return whose limits a request counts toward: those of its identified caller, or else of its subnet."""
+    """Return the name under which a request counts toward rate limits: its authenticated caller, or its IP subnet."""
     return request[_CLIENT]
 
 
@@ -164,17 +174,19 @@ class _ShortReads(asyncio.BufferedProtocol):
 
 
 class WebServer:
-    """A page with its static files and routes. A `HydraError` in a handler becomes a 400 response with its message.
+    """An HTTP server for one web page, with its static files and API routes, hardened against hostile clients.
+
+    A `HydraError` that a handler raises becomes a response with the status 400 and the error's message.
 
     Args:
-        static: The folder with index.html and the files under /static/.
+        static: The folder with index.html and the files to serve under /static/.
         headers: Sent with every response. They should include a Content Security Policy.
-        routes: Further routes, which may replace static files.
-        middlewares: Run for the requests that come from this site.
+        routes: The API routes. They take precedence over static files with the same path.
+        middlewares: Run for each request that has passed the server's own checks.
         public_url: The URL that browsers use, if it has a DNS name or belongs to a reverse proxy.
-        behind_proxy: Whether to take client addresses from X-Forwarded-For.
-        identify: Returns a key for the caller that a request has proven to come from, or "" if it is anonymous. A whole
-            class can share one address, so such a caller's connections and requests count apart from its subnet's.
+        behind_proxy: Whether to take the clients' addresses from the header X-Forwarded-For.
+        identify: Returns a name for the caller that a request authenticates, or "" if the request is anonymous. A whole
+            classroom can share one IP address, so such a caller has limits of its own, apart from its subnet's.
     """
 
     def __init__(
@@ -203,7 +215,11 @@ class WebServer:
 
     @contextlib.asynccontextmanager
     async def running(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:
-        """Serve for the duration of the context and yield the bound port. Raises HydraError."""
+        """Serve HTTP, or HTTPS with `tls`, for the duration of the context, and yield the bound port.
+
+        Raises:
+            HydraError: The address cannot be bound, for example because the port is in use.
+        """
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
             listener = socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=host == "::")
@@ -227,7 +243,7 @@ class WebServer:
     async def _accept(
         self, listener: socket.socket, server: web.Server, tls: ssl.SSLContext | None, tasks: TaskOwner
     ) -> None:
-        """Accept connections until canceled."""
+        """Accept connections until canceled. aiohttp's own listener would not let the server count or evict them."""
         while True:
             try:
                 accepted = [await asyncio.get_running_loop().sock_accept(listener)]
@@ -292,6 +308,8 @@ class WebServer:
         self._silent.discard(request.protocol)
         host = request.host.lower()
         origin = request.headers.get(hdrs.ORIGIN)
+        # In DNS rebinding, an attacker points its own domain at this address. The browser then sends that domain as the
+        # host.
         if host != self._public and not is_allowed_host(host):
             raise web.HTTPForbidden(text="Unknown host name. A gateway's operator must set --public-url.")
         if origin is not None and origin.partition("://")[2] not in {host, self._public or host}:
@@ -303,12 +321,16 @@ class WebServer:
 
     @web.middleware
     async def _limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Let no client hold more places for requests than remain free, and count the connection as the client's."""
+        """Refuse a request with the status 429 if its client already has too many in progress.
+
+        An anonymous client may hold no more places than remain free, so one client gets at most half of them.
+        """
         caller = self._identify(request) if self._identify else ""
         key = request[_CLIENT] = caller or self._subnet(request)
         if request.match_info.route.name == UNCOUNTED:
             return await handler(request)
         assert isinstance(request.protocol, _Connection)
+        # Inserting the connection again marks it as the most recently used, and charges it to the caller.
         if self._sockets.pop(request.protocol.client_socket, None) is not None:  # unless it has been evicted
             self._sockets[request.protocol.client_socket] = key
         free = MAX_REQUESTS - self._requests.total()
@@ -362,7 +384,7 @@ class WebServer:
 
 
 def is_allowed_host(host: str) -> bool:
-    """Return whether a Host header is safe from DNS rebinding: an IP literal, localhost, or this machine's hostname."""
+    """Return whether an HTTP Host header is safe from DNS rebinding: an IP address, localhost, or the hostname."""
     name = host.rpartition(":")[0] if not host.endswith("]") and ":" in host else host
     name = name.removeprefix("[").removesuffix("]").lower()
     if name in {"localhost", socket.gethostname().lower()}:

@@ -1,6 +1,7 @@
-"""What a browser downloads before it computes: the `image` of a job, and those of the self-test.
+"""Prepare the files that a browser downloads before it computes: a job's model, and the self-test of its arithmetic.
 
-static/engine.js is the other side. Everything is cut into parts, which are served from memory.
+Each is a `MemoryImage`, which is cut into parts that are named by their SHA-256 and served from memory. The browser's
+side is static/engine.js.
 """
 
 import gzip
@@ -25,7 +26,7 @@ _PART_BYTES = 1 << 22  # an interrupted download loses at most one part
 
 
 class _Part(msgspec.Struct, frozen=True):
-    """One response. `name` is the SHA-256, in hexadecimal, of the `size` bytes that are sent."""
+    """One HTTP response of a download. `name` is the SHA-256, in hexadecimal, of the `size` bytes that are sent."""
 
     name: str
     size: int
@@ -36,7 +37,10 @@ File = list[_Part]
 
 
 class _StoredImage(msgspec.Struct):
-    """An `MemoryImage` of `size` bytes: write each file to its address, and then run `setup`."""
+    """A `MemoryImage` of `size` bytes.
+
+    A browser writes each file to its address, and then runs the `setup` routines.
+    """
 
     size: int
     files: list[tuple[int, File]]
@@ -70,7 +74,16 @@ class _Contents(msgspec.Struct):
 
 
 class SelfTestCase(NamedTuple):
-    """A graph that a browser runs before any work, and the `self_test.digest` that each output must have."""
+    """A computation with a known result, which a browser must reproduce bit for bit before it gets any work.
+
+    Attributes:
+        name: What an error message calls the case.
+        graph: The computation.
+        inputs: The graph's inputs, by name.
+        frozen: Those inputs that are stored like a model's frozen weights.
+        digests: The `self_test.digest` that each output must have.
+        cache_weights: Whether the frozen inputs are quantized once in advance, and not for each use.
+    """
 
     name: str
     graph: Graph
@@ -81,14 +94,14 @@ class SelfTestCase(NamedTuple):
 
 
 class DownloadSummary(msgspec.Struct, frozen=True):
-    """What the page shows before its user agrees to the download.
+    """The size and the requirements of a job's model, which the page shows before its visitor agrees to download it.
 
     Attributes:
-        contents: The file that lists all others.
+        contents: The parts of the JSON file that lists all other files.
         parameters: The number of trainable parameters.
-        micro_batch: The fewest rows of an assignment, each of which costs the same traffic.
+        micro_batch: The fewest samples in an assignment. Each assignment uploads one gradient, whatever its size.
         download_bytes: The size of all files.
-        memory_bytes: An estimate of what the page needs to compute.
+        memory_bytes: An estimate of the memory that the page needs to compute.
     """
 
     contents: File
@@ -100,21 +113,26 @@ class DownloadSummary(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Download:
-    """A program as browsers get it: the argument of `loadEngine`, and the bytes of each part by its name."""
+    """All that a browser must download in order to compute a job's gradients.
+
+    Attributes:
+        summary: The sizes, and where to find the list of files. It is the argument of `loadEngine` in static/engine.js.
+        parts: The bytes of each piece of each file, by their SHA-256 in hexadecimal.
+    """
 
     summary: DownloadSummary
     parts: dict[str, memoryview]
 
 
 def prepare_download(program: Program, checks: Iterable[SelfTestCase] | None = None) -> Download:
-    """Read a program's frozen weights, plan its gradient graphs, and cut it all into parts. Blocking.
+    """Convert a job's frozen weights and gradient graphs into the files that browsers download. Blocking.
 
     Args:
-        program: The job's program.
-        checks: What a browser must reproduce first. The default is the self-test of every trainer.
+        program: The job's traced model.
+        checks: What a browser must reproduce before it gets work. The default is the self-test of every trainer.
 
     Raises:
-        UnsupportedModelError: No browser would have the memory.
+        UnsupportedModelError: The model needs more memory than any browser tab has.
     """
     if checks is None:
         checks = [SelfTestCase(each.name, *each.decode(), each.digests) for each in self_test.vectors()]
@@ -156,6 +174,7 @@ class _Store:
         return file
 
     def add_image(self, image: MemoryImage) -> _StoredImage:
+        # Weights hardly compress, whereas code and tables do.
         files = [(address, self.add_file(data, compress=False)) for address, data in image.large_weights]
         files += [(address, self.add_file(memoryview(data), compress=True)) for address, data in image.bundles]
         return _StoredImage(image.size, files, image.setup)
@@ -173,6 +192,8 @@ def _store_check(store: _Store, check: SelfTestCase) -> _StoredCheck:
 def _store_job(store: _Store, program: Program, cache_weights: bool) -> _Job:
     image = MemoryImage()
     parameters = image.reserve(4 * program.spec.parameters)
+    # The gradient, the trace and the loss are adjacent, in the order of a result message, so the page copies them at
+    # once.
     result = image.reserve(parameters.size + 4 * (TRACE_SIZE + 1))
     trace = result.address + parameters.size
     totals = {"trace": trace, "loss": trace + 4 * TRACE_SIZE}

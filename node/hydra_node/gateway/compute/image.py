@@ -1,7 +1,8 @@
-"""Lay out plans, weights and buffers in the memory of a browser's WebAssembly machine.
+"""Lay out a model's code, weights and buffers in the memory of the WebAssembly interpreter that runs in a browser.
 
-This does for a browser what `fused.executor` does for a trainer. Every address is decided here, so the page only copies
-bytes to addresses and calls the machine; see static/exact/machine.js.
+That interpreter is the trainers' own `compute.exact.fused` machine. This module does for a browser what
+`fused.executor` does for a trainer. It decides every address, so the page only copies bytes to addresses and calls the
+interpreter; see static/exact/machine.js.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,7 +20,10 @@ from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, 
 MODULE_BYTES = 1 << 16
 """The bytes at the start of the memory that are reserved for the WebAssembly module itself."""
 MAX_THREADS = 4
-"""The most threads in a browser. Every instruction waits for the slowest, and few phones have more fast cores."""
+"""The most threads that compute in one browser tab.
+
+Each instruction waits for the slowest, and few phones have more fast cores.
+"""
 
 _STACK_BYTES = 1 << 16  # the machine does not recurse, and keeps no array on the stack
 _TABLE_BYTES = VECTOR_BYTES * pieces(16 * REGISTERS, VECTOR_BYTES)
@@ -30,14 +34,14 @@ _LARGE_WEIGHT_BYTES = 1 << 16  # a smaller one is not worth a request of its own
 
 
 class MemoryRegion(msgspec.Struct, frozen=True):
-    """A region of `size` bytes in the WebAssembly machine's memory."""
+    """A range of `size` bytes that starts at `address` in the WebAssembly memory of a browser that computes."""
 
     address: int
     size: int
 
 
 class Workspace(msgspec.Struct, frozen=True):
-    """The addresses of what one thread has to itself. The stack grows downwards from `stack`."""
+    """The addresses of one browser thread's private memory: its stack (growing down), scratch and registers."""
 
     stack: int
     scratch: int
@@ -45,7 +49,13 @@ class Workspace(msgspec.Struct, frozen=True):
 
 
 class Routine(msgspec.Struct, frozen=True):
-    """The arguments of `machine.take_part` that all threads share."""
+    """A compiled graph in a browser's WebAssembly memory, which all threads run together through `machine.take_part`.
+
+    Attributes:
+        code: The graph's instructions.
+        slots: A table with the address of each buffer that the instructions use.
+        counters: The integers through which the threads divide each instruction's work. They are cleared before a run.
+    """
 
     code: MemoryRegion
     slots: MemoryRegion
@@ -53,18 +63,21 @@ class Routine(msgspec.Struct, frozen=True):
 
 
 def workspaces() -> list[Workspace]:
-    """Return the workspace of each thread. They are the same for every image."""
+    """Return the private memory of each of a browser's `MAX_THREADS` threads.
+
+    The addresses are the same for every job.
+    """
     stacks = [MODULE_BYTES + thread * _WORKSPACE_BYTES + _STACK_BYTES for thread in range(MAX_THREADS)]
     return [Workspace(stack, scratch=stack, registers=stack + SCRATCH_BYTES) for stack in stacks]
 
 
 class MemoryImage:
-    """The contents of a machine's memory, which grows as things are added.
+    """Builds the initial contents of a browser's WebAssembly memory, giving an address to each weight and buffer.
 
     Attributes:
-        size: The bytes that the memory needs.
-        large_weights: The address and the bytes of each. They stay apart, so that a browser finds them in its cache
-            when another job has the same base model.
+        size: The bytes of memory that are needed so far.
+        large_weights: The address and the bytes of each large frozen weight. These are separate files, so that a
+            browser finds them in its cache when another job has the same base model.
         bundles: The addresses and the bytes of everything else, joined wherever it is adjacent.
         setup: The routines that quantize cached weights. They run once, when the memory has been filled.
     """
@@ -77,13 +90,13 @@ class MemoryImage:
         self._end_of_bundle = 0
 
     def reserve(self, size: int) -> MemoryRegion:
-        """Set aside `size` bytes, which hold whatever an earlier image left there."""
+        """Allocate `size` bytes of the browser's memory, without giving them contents. They are not cleared."""
         span = MemoryRegion(self.size, size)
         self.size += VECTOR_BYTES * pieces(size, VECTOR_BYTES)
         return span
 
     def put(self, array: Array) -> int:
-        """Add a copy of an array, and return its address."""
+        """Allocate room for an array in the browser's memory, add its bytes to the download, and return its address."""
         address = self.reserve(array.nbytes).address
         if address != self._end_of_bundle:
             self.bundles.append((address, bytearray()))
@@ -101,7 +114,9 @@ class MemoryImage:
         *,
         cache_weights: bool,
     ) -> list[Routine]:
-        """Add graphs that share their weights and one arena, and return the routine that runs each.
+        """Compile graphs, place their code and frozen weights in the memory, and return a routine for each.
+
+        The graphs share one copy of the weights and one area for intermediate values, so only one can run at a time.
 
         Args:
             graphs: The computations.

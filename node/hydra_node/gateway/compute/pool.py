@@ -1,8 +1,11 @@
-"""Compute a gradient with the help of browsers, without ever waiting for one (decision 0135).
+"""Compute a training step's gradient with the help of browsers, without ever waiting for one.
 
-The training thread computes micro-batches one after another: first those drawn for a check, then the unassigned ones,
-and then whatever browsers have not delivered yet. It computes none twice, so browsers cannot lengthen a step. Meanwhile
-the server's thread takes in results and hands out further work, as `schedule` decides.
+A phone can vanish at any moment, and the whole swarm waits for the gateway's gradient. So the training thread keeps
+computing micro-batches itself: first those that were drawn for a check, then the unassigned ones, and then whatever
+browsers have not delivered yet. It computes none twice, so browsers cannot lengthen a step. Meanwhile, the server's
+thread takes in results and hands out further work, as `schedule` decides.
+
+The arithmetic is exact, so a check is a comparison of two digests, and any difference proves that a result is false.
 """
 
 import itertools
@@ -27,7 +30,8 @@ from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, Unchecked
 from hydra_node.gateway.pay.tracing import inputs_digest, parameters_digest
 from hydra_node.gateway.protocol import Assignment, SignedResult, result_digest
 
-# Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
+# Floating-point addition depends on its order, so gradients are added in the job's order and not as they arrive. They
+# are kept in memory until then, which limits how many micro-batches are in progress together: one `_Wave`.
 MAX_WAVE_BYTES = 1 << 29
 MAX_WAVE = 256
 TRIAL_PAUSE_SECONDS = 2.0  # before a device without work is measured again; it doubles each time
@@ -39,11 +43,11 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ComputeOptions:
-    """A gateway's commission, and how much of its browsers' work it checks.
+    """The terms on which browsers compute for a gateway: its commission, and how many of their results it recomputes.
 
     Attributes:
         commission: The gateway's share of the pay for its browsers' samples, in basis points.
-        check_rate: The fraction of the results that it recomputes.
+        check_rate: The fraction of the results that the gateway recomputes at random.
         probation: How many of a connection's first results it recomputes in any case. That exposes a faulty device
             before one of its results has entered a step, for which validators would expel the gateway from the job.
     """
@@ -54,7 +58,10 @@ class ComputeOptions:
 
 
 class IdleReason(StrEnum):
-    """Why a browser had no work in the latest gradient, as its page shows it."""
+    """Why a connected browser got no work in the latest training step.
+
+    Each value is the sentence that its page shows.
+    """
 
     NONE = ""
     TOO_SLOW = "This job's steps end before this device could deliver. It is measured again from time to time."
@@ -62,7 +69,7 @@ class IdleReason(StrEnum):
 
 
 class _Sent(NamedTuple):
-    """An unanswered assignment, with the times at which it was sent and is `due`."""
+    """An assignment that a browser has not answered yet, with the monotonic times at which it was sent and is due."""
 
     number: int
     size: int
@@ -74,15 +81,19 @@ class _Sent(NamedTuple):
 
 @dataclass(eq=False)
 class Browser:
-    """The state of one connected browser. Only the `BrowserPool` changes it.
+    """The gateway's record of one browser tab that is connected in order to compute. Only the `BrowserPool` changes it.
 
     Attributes:
         account: The lowercase address that is paid for the browser's results, and is banned if one is false.
-        send: Sends an assignment. Must not block.
-        reject: Ends the connection with a reason. Must not block.
-        tab_key: The key that signs the results, if that is not the account's. A person can have several such tabs.
-        pace: The browser's measured speed; None until it has answered a trial.
+        send: Sends an assignment to the browser. It must not block.
+        reject: Closes the connection with a reason for the visitor. It must not block.
+        tab_key: The address that signs the results, if that is not the account's. On a host's page, one person's
+            account can have several tabs.
+        pace: The browser's measured speed, or None until it has answered its first, unpaid assignment.
         held: The browser's unanswered assignments, oldest first.
+        idleness: Why the browser got no work in the latest step, if it got none.
+        answered_at: The monotonic time of its latest answer.
+        trial_pause: The seconds after that answer until a browser without work is measured again.
         delivered: The number of results that have arrived in time.
     """
 
@@ -117,7 +128,7 @@ class _Task:
 
 @dataclass
 class _Standing:
-    """How a browser is treated in one wave."""
+    """A browser's state within one wave: how often it is checked, and whether it has got weights and work."""
 
     check_probability: float
     has_parameters: bool = False
@@ -126,11 +137,15 @@ class _Standing:
 
 @dataclass
 class _Wave:
-    """Micro-batches in progress.
+    """The micro-batches of one step that are in progress together.
+
+    A large step takes several waves, to bound the memory.
 
     Attributes:
-        tasks: All tasks of the gradient, in the job's order.
+        parameters: The model's trainable weights.
+        tasks: All tasks of the wave, in the job's order.
         unassigned: The tasks that nobody has taken, largest first, since a large one best repays a browser's upload.
+        standings: The browsers that take part in the wave.
         outstanding: The tasks that browsers have yet to answer, by the number of the assignment.
         drawn: The tasks whose answer the gateway has yet to check.
         busy_until: When the gateway should finish the task that it is computing.
@@ -146,13 +161,16 @@ class _Wave:
 
 
 class BrowserPool:
-    """The browsers of one job. `gradient` runs in the training thread; the other methods do not block.
+    """Divides each training step's micro-batches between the gateway and its browsers, and checks their results.
+
+    A pool serves one job. `gradient` runs in the training thread. The server calls the other methods, which do not
+    block.
 
     Args:
-        ledger: Knows who is invited, and records the work.
+        ledger: Knows which accounts may compute, and records their work.
         job_id: A job that is open in the ledger.
-        options: How much to check.
-        draws: Selects the results to check. Defaults to the system's generator, which browsers cannot predict.
+        options: How many results to recompute.
+        draws: Selects the results to recompute. The default is the system's generator, which browsers cannot predict.
         clock: Returns monotonic seconds.
     """
 
@@ -178,7 +196,10 @@ class BrowserPool:
         self._paused_until = 0.0
 
     def connect(self, browser: Browser) -> None:
-        """Offer work to a browser from the next gradient on. It replaces an earlier connection with the same key."""
+        """Add a browser, which gets work from the next step on.
+
+        An earlier connection with the same signing key is closed.
+        """
         with self._lock:
             if earlier := self.browsers.get(browser.key):
                 self.disconnect(earlier)
@@ -186,7 +207,7 @@ class BrowserPool:
             self.browsers[browser.key] = browser
 
     def disconnect(self, browser: Browser) -> None:
-        """Forget a browser, and give its unanswered work to others."""
+        """Remove a browser from the pool, and let the others or the gateway compute its unanswered micro-batches."""
         with self._lock:
             if self.browsers.get(browser.key) is browser:
                 del self.browsers[browser.key]
@@ -194,15 +215,20 @@ class BrowserPool:
             if wave is not None and browser in wave.standings:
                 del wave.standings[browser]
                 numbers = [sent.number for sent in browser.held if sent.number in wave.outstanding]
+                # At the front, where browsers take their work. The gateway takes its own from the other end.
                 wave.unassigned[:0] = [wave.outstanding.pop(number) for number in numbers]
 
     def browsers_of(self, signer: str) -> list[Browser]:
-        """Return the connected browsers that work for the account `signer`."""
+        """Return the connected browser tabs that compute for the account with the lowercase address `signer`."""
         with self._lock:
             return [each for each in self.browsers.values() if each.account == signer]
 
     def deliver(self, browser: Browser, answer: SignedResult) -> None:
-        """Take the authenticated answer to a browser's oldest assignment. One that is no longer needed is unpaid."""
+        """Accept a browser's result for its oldest unanswered assignment, measure its speed, and hand out more work.
+
+        The result may be drawn for a check. One that arrives after the gateway has computed the micro-batch itself is
+        ignored, and is not paid.
+        """
         with self._lock:
             sent = browser.held.popleft()
             _measure(browser, sent, answer.seconds, self._clock())
@@ -211,6 +237,8 @@ class BrowserPool:
                 return
             task = wave.outstanding.pop(sent.number, None)
             if task is not None:
+                # The gateway may be computing this task at the same moment. `_judge` then compares the two results, at
+                # no cost.
                 task.answer = answer
                 browser.trial_pause = 0.0
                 browser.delivered += 1
@@ -221,7 +249,10 @@ class BrowserPool:
             self._hand_out(wave)
 
     def gradient(self, step: int, model: Model, samples: Samples) -> Gradient:
-        """Return `model.gradient(samples)`, to the bit unless a browser's lie escapes the checks."""
+        """Compute the gradient of `samples` with the connected browsers, and record their work for this `step`.
+
+        The result equals `model.gradient(samples)` bit for bit, unless a browser's false result escapes the checks.
+        """
         return add_gradients(model.size, self._terms(step, model, samples))
 
     # The training thread
@@ -269,7 +300,7 @@ class BrowserPool:
             self._end(wave)
 
     def _begin(self, wave: _Wave) -> None:
-        """Fix each browser's standing, and send the first assignments."""
+        """Decide which browsers take part in a wave and how often each is checked, and send the first assignments."""
         with self._lock:
             connected = list(self.browsers.values())
         if not connected or self._clock() < self._paused_until:
@@ -340,6 +371,7 @@ class BrowserPool:
         self._ledger.ban(self._job_id, [liar])  # at once, since this gradient may never be finished
         with self._lock:
             self._expel(liar, "A result of this device was wrong, so it gets no more work, and no pay for this job.")
+            # The liar's other results in this wave cannot be trusted either, so the gateway computes those again.
             for each in wave.tasks:
                 if each.browser and each.browser.account == liar and each.answer is not None:
                     each.answer = None

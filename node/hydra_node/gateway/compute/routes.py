@@ -1,4 +1,4 @@
-"""The gateway's routes for browsers that compute: the job on offer, its files, and the socket for assignments."""
+"""The HTTP routes under /compute/ for browsers: the job on offer, its files, the WebSocket, and the pay."""
 
 import asyncio
 import contextlib
@@ -53,14 +53,15 @@ class _Redemption(msgspec.Struct):
 
 @dataclass(eq=False)
 class _Connection:
-    """The state of a WebSocket.
+    """The state of one browser's WebSocket.
 
     Attributes:
-        subnet: Whose limit the socket counts toward. On a host's page, that is its person and not its address.
+        subnet: Whose limit the socket counts toward. On a host's page, that is its person and not its IP subnet.
         person: Who has opened the socket, on a host's page.
+        browser: The pool's record of the browser, once its greeting has been accepted.
         outbox: The assignments to send. The pool gives a browser only a few at a time.
         unanswered: The numbers of the assignments that were sent, each with the timer of its deadline.
-        reason: Why the socket must close.
+        reason: The close code and the message with which the socket must close.
     """
 
     subnet: str
@@ -80,6 +81,8 @@ class _Connection:
 
 @dataclass(eq=False)
 class _Offer:
+    """The job on which browsers can work now, with its files and its connections."""
+
     job: StoredJob
     terms: WageTerms
     download: Download
@@ -88,15 +91,18 @@ class _Offer:
 
 
 class ComputeService:
-    """Shares a trainer's work with browsers. It is the `remote` of its `TrainerOptions`.
+    """Offers the gateway's current training job to browsers, and connects them to the trainer through WebSockets.
+
+    The trainer gets this object as the `remote` of its `TrainerOptions`, and calls `admit`, `prepare` and `serving`.
 
     Args:
         client: Chain client with the trainer's wallet.
-        ledger: The gateway's books.
-        options: The gateway's commission and check rate.
-        keep_inputs: Called with a job before any browser works on it, so that a lie can be traced. May block.
-        trains: Whether the gateway takes jobs. If not, it only serves the accounts from earlier ones.
-        tabs: On a host's page, this admits people in place of invited devices.
+        ledger: The record of the browsers' work and pay.
+        options: The gateway's commission, and how many results it recomputes.
+        keep_inputs: Called with a job's ID before any browser works on it. It must keep the job's files, so that a
+            false result can be traced to its browser later. It may block.
+        trains: Whether the gateway takes jobs. If not, it only shows the pay from earlier ones.
+        tabs: Given on a host's page, where confirmed people compute in place of invited devices.
     """
 
     def __init__(
@@ -120,6 +126,7 @@ class ComputeService:
         self._account_turn = asyncio.Lock()  # for the same reason, since anybody can ask about accounts
 
     def routes(self) -> list[web.AbstractRouteDef]:
+        """Return the HTTP routes through which browsers find the job, download it, compute, and see their pay."""
         routes: list[web.AbstractRouteDef] = [
             web.get("/compute/offer", self._describe_offer),
             web.get("/compute/files/{name}", self._file, allow_head=False),
@@ -131,14 +138,27 @@ class ComputeService:
         return [*routes, web.post("/compute/invitations", self._redeem)]
 
     def admit(self, spec: TrainingSpec) -> None:
+        """Check that a job's spec allows browsers, before the trainer joins the job.
+
+        Raises HydraError if it does not.
+        """
         if not spec.browsers:
             raise HydraError("the job does not admit browsers", remedy="train it with stake-and-train")
 
     async def prepare(self, sandbox: JobSandbox) -> None:
+        """Check that the job in the sandbox fits into a browser's memory.
+
+        Raises UnsupportedModelError if it does not.
+        """
         await asyncio.to_thread(sandbox.read, partial(sandboxed.check_fits))
 
     @contextlib.asynccontextmanager
     async def serving(self, job: StoredJob, sandbox: JobSandbox) -> AsyncIterator[RemoteGradient]:
+        """Build a job's download in its sandbox, and offer the job to browsers for the duration of the context.
+
+        Yields:
+            The function with which the trainer computes a step's gradient together with the browsers.
+        """
         summary, parts = await asyncio.to_thread(sandbox.convert, partial(sandboxed.prepare_download), MAX_MEMORY_BYTES)
         download = Download(summary, {name: part.data for name, part in parts.items()})
         async with self.offering(job, download) as remote:
@@ -146,7 +166,11 @@ class ComputeService:
 
     @contextlib.asynccontextmanager
     async def offering(self, job: StoredJob, download: Download) -> AsyncIterator[RemoteGradient]:
-        """Like `serving`, once the job's files are prepared."""
+        """Offer a job whose `download` is already built to browsers, and disconnect them when the context ends.
+
+        Yields:
+            The function with which the trainer computes a step's gradient together with the browsers.
+        """
         wanted = WageTerms(job.terms.rate_per_sample, self._options.commission)
         terms = await asyncio.to_thread(self._ledger.open_job, job.job_id, wanted)
         await asyncio.to_thread(self._keep_inputs, job.job_id)
@@ -250,6 +274,7 @@ class ComputeService:
         # A browser hangs up unless its subprotocol is repeated, which on a host's page is a ticket that is now used up.
         protocols = request.headers.getall(hdrs.SEC_WEBSOCKET_PROTOCOL, [])
         socket = web.WebSocketResponse(timeout=1.0, max_msg_size=limit, compress=False, protocols=protocols)
+        # A connection can buffer two assignments and two results, so a large model leaves room for fewer browsers.
         connection = _admit(offer, client_key(request), person, min(MAX_BROWSERS, max(1, BUFFER_BYTES // (4 * size))))
         try:
             await socket.prepare(request)
@@ -287,6 +312,7 @@ class ComputeService:
                 raise protocol.InvalidMessageError("expected a greeting")
         async with self._greeting_turn:
             tab_key = protocol.read_hello(hello.data, gateway, job_id, nonce)
+            # On a host's page, the person answers for the tab. A banned person could otherwise return with a new key.
             account = connection.person.account.lower() if connection.person else tab_key
             if not await asyncio.to_thread(self._ledger.invited, [account]):
                 return REJECTED, NOT_INVITED
@@ -309,9 +335,12 @@ class ComputeService:
 
 
 async def _write(connection: _Connection, socket: web.WebSocketResponse, tabs: VolunteerTabs | None) -> tuple[int, str]:
-    """Send assignments, and heartbeats in between. One that is not answered by its deadline ends the connection.
+    """Send a connection's assignments, and heartbeats in between.
 
-    Once the connection's person may no longer compute, this sends no further sample, and returns a code and a reason.
+    An assignment that is answered too late closes the socket.
+
+    If the connection's person may no longer compute, this sends no further samples, and returns a close code and a
+    reason.
     """
     give_up = partial(connection.close, WSCloseCode.TRY_AGAIN_LATER, "The connection is too slow.")
     while True:

@@ -1,4 +1,4 @@
-"""What a gateway needs from a sponsor's graphs and weights. These functions run in the job's sandbox."""
+"""The functions that prepare a job for browsers. They run in the job's sandbox, since they parse a sponsor's files."""
 
 import numpy as np
 from numpy.typing import NDArray
@@ -9,12 +9,16 @@ from hydra_node.runner.sandboxed import opened_program, using_the_disk
 
 
 def check_fits() -> None:
-    """Raise UnsupportedModelError if no browser would have the memory for the job."""
+    """Raise UnsupportedModelError if the job that is open in this sandbox needs more memory than a browser tab has."""
     tab_memory.plan_tab(opened_program())
 
 
 def prepare_download() -> tuple[download.DownloadSummary, dict[str, NDArray[np.uint8]]]:
-    """Return the fields of the job's `Download`. The parts are arrays, which leave a sandbox without a copy."""
+    """Build the files that browsers download for the job that is open in this sandbox.
+
+    Returns:
+        The two fields of a `Download`. The parts are NumPy arrays, because those leave a sandbox without a copy.
+    """
     with using_the_disk():
         prepared = download.prepare_download(opened_program())
     return prepared.summary, {name: np.frombuffer(part, np.uint8) for name, part in prepared.parts.items()}

@@ -1,7 +1,8 @@
-"""Which browser gets which micro-batch. Pure; times are in seconds, and sizes in a graph's counted operations.
+"""Decide which browser computes which micro-batch, from the measured speed of each browser and of its connection.
 
 The gateway never waits, so a result is useful only if it arrives while the gateway still has other work. `plan` is list
-scheduling by earliest finish time (Topcuoglu, Hariri and Wu 2002), which stops at that moment.
+scheduling by earliest finish time (Topcuoglu, Hariri and Wu 2002), which stops at that moment. The functions are pure.
+Times are in seconds, and the size of a micro-batch is the number of arithmetic operations in its gradient.
 """
 
 import heapq
@@ -15,7 +16,10 @@ SMOOTHING = 0.5  # the weight of a new measurement
 
 
 def smoothed(estimate: float, measured: float) -> float:
-    """Return an exponential moving average. An `estimate` of zero stands for none."""
+    """Update an exponential moving average with a new measurement.
+
+    An `estimate` of zero means that there is none yet.
+    """
     if not estimate:
         return measured
     return estimate + SMOOTHING * (measured - estimate)
@@ -23,12 +27,12 @@ def smoothed(estimate: float, measured: float) -> float:
 
 @dataclass(frozen=True, slots=True)
 class BrowserSpeed:
-    """A device's measured speed and link.
+    """An estimate of how fast a browser computes and transfers gradients, for scheduling its work.
 
     Attributes:
-        compute: The seconds for one counted operation.
-        round_trip: The seconds for receiving the parameters and sending a result.
-        upload: The seconds for sending a result.
+        compute: The seconds for one arithmetic operation.
+        round_trip: The seconds for receiving the model's weights and sending a gradient.
+        upload: The seconds for only sending a gradient.
     """
 
     compute: float
@@ -37,12 +41,26 @@ class BrowserSpeed:
 
     @classmethod
     def of_trial(cls, size: int, computing: float, elapsed: float) -> Self:
-        """Return the pace of a device that answered after `elapsed`, of which it spent `computing` on the gradient."""
+        """Estimate a browser's speed from a single test assignment.
+
+        Args:
+            size: The arithmetic operations of the assignment.
+            computing: The seconds that the browser has spent on them.
+            elapsed: The seconds from sending the assignment to receiving the result.
+        """
         round_trip = elapsed - computing
         return cls(computing / size, round_trip, round_trip / 2)
 
     def after_idle(self, size: int, computing: float, elapsed: float, *, had_parameters: bool) -> Self:
-        """Learn from a result for which the device had nothing else to do."""
+        """Return the speed estimate updated with a result for which the browser had no earlier assignment to finish.
+
+        Args:
+            size: The arithmetic operations of the assignment.
+            computing: The seconds that the browser has spent on them.
+            elapsed: The seconds from sending the assignment to receiving the result. The remainder was spent on
+                transfers.
+            had_parameters: Whether the browser already had the weights, so that the transfer was only an upload.
+        """
         pace = replace(self, compute=smoothed(self.compute, computing / size))
         if had_parameters:
             return replace(pace, upload=smoothed(self.upload, elapsed - computing))
@@ -50,13 +68,28 @@ class BrowserSpeed:
         return replace(pace, round_trip=round_trip, upload=min(self.upload, round_trip))
 
     def after_queue(self, size: int, computing: float, gap: float) -> Self:
-        """Learn from a result that came `gap` after the one before it. The slower of the two stages sets that gap."""
+        """Return the speed estimate updated with a result whose assignment had to wait behind an earlier one.
+
+        A browser computes one result while it uploads another, so the slower of these two stages sets the gap between
+        results.
+
+        Args:
+            size: The arithmetic operations of the assignment.
+            computing: The seconds that the browser has spent on them.
+            gap: The seconds since the browser's previous result.
+        """
         is_link_bound = gap > MARGIN * computing
         upload = gap if is_link_bound else min(self.upload, gap)
         return replace(self, compute=smoothed(self.compute, computing / size), upload=smoothed(self.upload, upload))
 
     def finish(self, size: int, backlog: float, *, has_parameters: bool) -> float:
-        """Return how long from now a result takes, if the device's earlier ones take `backlog`."""
+        """Predict the seconds from now until the browser's result would arrive, if it got a micro-batch now.
+
+        Args:
+            size: The arithmetic operations of the micro-batch.
+            backlog: The seconds until the browser has answered its earlier assignments.
+            has_parameters: Whether the browser already has this step's weights.
+        """
         computing = size * self.compute
         transfer = self.upload if has_parameters else self.round_trip
         return max(computing + transfer, backlog + max(computing, self.upload))
@@ -79,7 +112,13 @@ class MeasuredBrowser(NamedTuple):
 
 
 class PlannedAssignment(NamedTuple):
-    """The indices of a micro-batch and of the candidate that gets it now, and the time until it should `finish`."""
+    """The scheduler's decision to send a micro-batch to a browser now.
+
+    Attributes:
+        batch: The micro-batch's index among the `sizes` given to `plan`.
+        candidate: The browser's index among the `candidates`.
+        finish: The predicted seconds until the result arrives.
+    """
 
     batch: int
     candidate: int
@@ -89,14 +128,15 @@ class PlannedAssignment(NamedTuple):
 def plan(
     sizes: Sequence[int], candidates: Sequence[MeasuredBrowser], own_pace: float, own_backlog: float
 ) -> Iterator[PlannedAssignment]:
-    """Yield the assignments to send now.
+    """Choose the micro-batches to send to browsers now: those that should be done before the gateway runs out of work.
 
-    Candidates without room take part too. Otherwise a slow device would get what a fast one could still deliver sooner.
+    Browsers without room for an assignment take part in the plan too. Otherwise, a slow device would get a micro-batch
+    that a fast one could still deliver sooner.
 
     Args:
-        sizes: The counted operations of each unassigned micro-batch, largest first.
+        sizes: The arithmetic operations of each unassigned micro-batch, largest first.
         candidates: The browsers. Of two equal ones, the first is preferred.
-        own_pace: The gateway's time for one operation.
+        own_pace: The gateway's own seconds for one operation.
         own_backlog: The seconds that the gateway needs for its current micro-batch and for the checks that are due.
     """
     if not sizes:
@@ -108,6 +148,8 @@ def plan(
         return state.pace.finish(size, state.backlog, has_parameters=state.has_parameters)
 
     def is_in_time(index: int, size: int) -> bool:
+        # If the browser takes this micro-batch, the gateway runs out of work earlier by the time that it would have
+        # needed for it.
         return MARGIN * finish(index, size) <= own_finish - own_pace * size
 
     own_finish = own_backlog + own_pace * sum(sizes)
@@ -120,7 +162,8 @@ def plan(
         if not is_in_time(index, sizes[remaining[-1]]):
             room -= state.room
             continue
-        # A window of 30 seconds may be too much for a slow device, which can still deliver the short clips.
+        # Take the largest micro-batch that is in time. A slow device may be unable to deliver 30 seconds of audio, but
+        # short clips.
         batch = next(each for each in remaining if is_in_time(index, sizes[each]))
         size = sizes[batch]
         arrival = finish(index, size)

@@ -1,6 +1,9 @@
-"""Data from browsers, which the gateway submits to campaigns at its own expense.
+"""Receives data from browsers, and submits it to campaigns at the gateway's expense, which is called *relaying*.
 
-Start at `relayer`, which takes a submission from its commitment to its pay. `campaigns` has the routes that every page
-needs. A public gateway adds `routes` for signed uploads, and `rationing` and `budget`, which limit what strangers can
-make it spend. A host's page adds the package `gateway.people` instead.
+Start at `relayer`, which takes a submission from its commitment on the chain to its pay. `campaigns` has the HTTP
+routes that describe campaigns, `previews` renders their examples and prompts, and `uploads` parses what a browser
+sends.
+
+A public gateway adds `routes`, where visitors sign their uploads, and `budget`, which limits what strangers can make it
+spend. A host's page adds the package `gateway.people` instead.
 """

@@ -1,6 +1,9 @@
-"""The relayer of a public gateway, which takes submissions from anybody, and therefore rations what it spends on them.
+"""The relayer of a public gateway, which takes submissions from anybody, and therefore limits what it spends on them.
 
-The gateway never has a visitor's key. An upload first becomes a draft, and is stored once the visitor has signed that.
+New accounts cost nothing, so a limit per account would stop nobody. The limits apply to the total and to IP subnets.
+
+The gateway never has a visitor's key. So an upload first becomes an unsigned draft in memory, and is stored only once
+the visitor has signed its commitment.
 """
 
 from collections import Counter
@@ -26,22 +29,31 @@ from hydra_node.roles.contributor.admission import (
 )
 
 SHARE = 4
-"""A subnet may use 1/SHARE of what the others leave, so n subnets still leave (1 - 1/SHARE)^n of the budget."""
+"""An IP subnet may use 1/SHARE of the budget that the others leave. So n subnets still leave (1 - 1/SHARE)^n of it."""
 MAX_CAMPAIGNS = 20
 FEE_DIVISOR = 3
-"""Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
+"""The gateway's total fees for a campaign stay below the campaign's reward divided by this number.
+
+A sponsor sets its campaign's fees, and could otherwise use them to drain the gateway.
+"""
 INVITATION_FILLS = 2
-"""How many times over the gateway pays for an invitation's items.
+"""The gateway pays for at most this many times the items that a campaign's invitation allows, including withdrawn ones.
 
 A withdrawal frees the invitation but not the campaign's room, so one visitor could otherwise use up that of all others.
 """
 SUBMISSION_GAS = 950_000
-"""The gas of one submission: approval, commitment, reveal, claim and the bond's return."""
+"""The gas that the budget allows for one submission: approval, commitment, reveal, claim and return of the bond."""
 _UNFINISHED = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
 
 
 class ResourceAmounts(NamedTuple):
-    """An amount of each resource: `tokens` and `gas` in wei, and `disk` in bytes."""
+    """A gateway's budget, or the cost of a submission to it, in each of three resources.
+
+    Attributes:
+        tokens: Fees and bonds, in the token's smallest unit.
+        gas: The price of transactions, in wei of ether.
+        disk: Stored data, in bytes.
+    """
 
     tokens: int
     gas: int
@@ -49,7 +61,13 @@ class ResourceAmounts(NamedTuple):
 
 
 class BudgetCharge(NamedTuple):
-    """What a submission still takes from the budget, and the wei of `reserved_gas` that completing it may need."""
+    """What one relayed submission currently counts against a public gateway's budget.
+
+    Attributes:
+        subnet: The IP subnet from which the submission came.
+        cost: Its fee and gas count for a day, its bond until that is returned, and its bytes until they are deleted.
+        reserved_gas: The wei of ether that the wallet must still hold in order to complete the submission.
+    """
 
     subnet: str
     cost: ResourceAmounts
@@ -57,13 +75,27 @@ class BudgetCharge(NamedTuple):
 
 
 def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool:
-    """Return whether a subnet may take `amount` more of a resource, given what each subnet has `used` of `limit`."""
+    """Return whether an IP subnet may take `amount` more of a limited resource, such as memory or a day's fees.
+
+    A subnet may hold at most 1/`SHARE` of what the other subnets leave, so a flood from a few subnets leaves room for
+    others.
+
+    Args:
+        used: What each subnet holds already.
+        subnet: The subnet that asks.
+        amount: What it asks for.
+        limit: The total for all subnets.
+    """
     left_by_others = limit - (used.total() - used[subnet])
     return SHARE * (used[subnet] + amount) <= left_by_others
 
 
 def admit(budget: ResourceAmounts, charges: Sequence[BudgetCharge], new: BudgetCharge) -> None:
-    """Raise RelayRefusedError unless `new` fits beside the `charges` of earlier submissions."""
+    """Check that a `new` submission fits into its subnet's share of the gateway's `budget`, beside earlier `charges`.
+
+    Raises:
+        RelayRefusedError: The subnet would exceed its share of the tokens, the gas or the disk.
+    """
     # This holds for invited visitors too, because anybody can open a campaign and invite itself.
     for index, resource in enumerate(("token", "gas", "disk")):
         used = Counter[str]()
@@ -77,7 +109,13 @@ def admit(budget: ResourceAmounts, charges: Sequence[BudgetCharge], new: BudgetC
 
 @dataclass(frozen=True, slots=True)
 class UnsignedUpload:
-    """An upload that awaits the contributor's signature of `authorization`."""
+    """A visitor's validated upload, which a public gateway keeps in memory until the visitor has signed it.
+
+    Attributes:
+        submission: The record to store once it is signed.
+        payload: The packed items.
+        authorization: The EIP-712 message with which the visitor lets the gateway commit the submission.
+    """
 
     submission: RelayedSubmission
     payload: bytes
@@ -85,14 +123,16 @@ class UnsignedUpload:
 
 
 class BudgetedRelayer(Relayer):
-    """Commits, reveals, serves and claims for anonymous contributors, within a budget.
+    """Submits anonymous visitors' data to campaigns at a public gateway's expense, and refuses what exceeds its budget.
+
+    An upload takes two calls: `draft` returns the message to sign, and `accept` takes the signature.
 
     Args:
         host: The node that serves the data.
-        client: Client with the paying wallet.
-        budget: Limits on a day's fees plus unreturned bonds, on a day's gas, and on stored data.
-        campaigns: The campaigns to pay for; empty for all.
-        owed: Returns the wei in the wallet that belong to others. May block.
+        client: Chain client with the wallet that pays.
+        budget: The limits on a day's fees plus unreturned bonds, on a day's gas, and on stored data.
+        campaigns: The campaigns to pay for. If it is empty, the gateway pays for all.
+        owed: Returns the amount of tokens in the wallet that belong to others, and must not be spent. It may block.
     """
 
     def __init__(
@@ -110,7 +150,10 @@ class BudgetedRelayer(Relayer):
         self._charges: dict[str, BudgetCharge] = {}  # as of each submission's last turn; they only fall with time
 
     def _offered(self, campaigns: list[int]) -> list[int]:
-        """Return the best-funded campaigns. Opening burns a share of the reward, so hiding another one is not cheap."""
+        """Return the campaigns with the largest rewards.
+
+        Opening one burns a share of its reward, so crowding others out is costly.
+        """
         allowed = [each for each in campaigns if not self._allowed or each in self._allowed]
         rewards = {each: lifecycle.job_state(self._history, each).reward for each in allowed}
         return sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]
@@ -127,9 +170,20 @@ class BudgetedRelayer(Relayer):
     def draft(
         self, campaign: int, found: Sequence[items.Item], *, account: str, subnet: str, redemption: bytes = b""
     ) -> UnsignedUpload:
-        """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal.
+        """Validate a visitor's items and check the budget, and return the message that the visitor must sign. Blocking.
 
-        With an invitation link, `redemption` is its key's signature for `account`.
+        Nothing is stored yet.
+
+        Args:
+            campaign: The campaign's ID.
+            found: The uploaded items.
+            account: The visitor's address.
+            subnet: The visitor's IP subnet, whose share of the budget pays.
+            redemption: If the visitor has an invitation link, the signature with which its key gives the invitation to
+                `account`.
+
+        Raises:
+            HydraError: The items are invalid, the campaign does not take them, or the budget is used up.
         """
         new, payload = self._pack(campaign, found, account)
         link_key = self._link_key(campaign, account, redemption)
@@ -142,7 +196,14 @@ class BudgetedRelayer(Relayer):
         return UnsignedUpload(self._admit(new), payload, authorization)
 
     def accept(self, draft: UnsignedUpload, signature: bytes) -> None:
-        """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
+        """Verify a visitor's signature of a draft, and store the submission on disk.
+
+        The gateway then completes it. Blocking.
+
+        Raises:
+            RelayRefusedError: The signature is wrong or out of date, the items were submitted before, or there is no
+                room left.
+        """
         new = replace(draft.submission, signature=signature, created_at=self.now)
         if recover_typed_data_signer(draft.authorization, signature) != new.account:
             raise RelayRefusedError("the signature is not the contributor's", remedy="sign with the connected account")
@@ -150,6 +211,7 @@ class BudgetedRelayer(Relayer):
             # Only the account's owner may learn this, or anybody could test guesses at its answers.
             if self._find_repeated(new):
                 raise RelayRefusedError("these items have already been submitted")
+            # Again, and under the lock: other drafts may have been accepted since this one was checked.
             new = self._admit(new)
             if self.client.submissions.nonces(new.account) != draft.authorization["message"]["nonce"]:
                 raise RelayRefusedError("the signature is out of date", remedy="submit again")
@@ -164,7 +226,7 @@ class BudgetedRelayer(Relayer):
         return key
 
     def _admit(self, new: RelayedSubmission) -> RelayedSubmission:
-        """Return the submission with its costs, or raise RelayRefusedError."""
+        """Check that the campaign, the budget and the wallet allow a submission, and return it with its costs."""
         client = self.client
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
@@ -217,6 +279,7 @@ class BudgetedRelayer(Relayer):
         return invited is not None and sent + new.item_count > INVITATION_FILLS * invited.max_items
 
     def _charge(self, each: RelayedSubmission, stage: RelayStage) -> BudgetCharge:
+        """Return what a submission in this stage counts against the budget now."""
         event = self._commit_event(each)
         settled = self._events(BondSettled, each)
         recent = self.now < each.created_at + DAY_SECONDS

@@ -1,6 +1,6 @@
-"""The routes under /data/ that a public gateway and a host's page share: what campaigns ask for, and what was given.
+"""The HTTP routes under /data/ that a public gateway and a host's page share: what campaigns want, and what was given.
 
-The browser sends raw pixels and samples, so the gateway decodes no media.
+A browser uploads raw pixels and audio samples, so no stranger's file reaches an image or audio decoder in the gateway.
 """
 
 import asyncio
@@ -28,15 +28,15 @@ from hydra_node.web.server import parse_json, parse_query
 
 MAX_WORKERS = 2
 STALL_SECONDS = 60.0
-"""How long a request's body may make no progress."""
+"""How long an upload may send nothing before the gateway gives up on it."""
 MAX_PROMPTS = 50
-"""The most prompts in one answer. A page fetches so many in advance, to go on without a connection."""
+"""The most prompts, such as sentences to read, in one response. A page fetches them in advance, to work offline."""
 PROMPT_SIDE = 640
 MAX_PASSED = 10_000
-"""The most prompts that a page names as answered or skipped."""
+"""The most prompts that a page may list as already answered or skipped when it asks for new ones."""
 MAX_PASSED_BYTES = 8 * MAX_PASSED
 MAX_SHOWN_CLASSES = 12
-"""The page lists every wanted group, and this many of the rarest classes."""
+"""How many of a campaign's rarest classes the page is told about, besides all groups that the sponsor has asked for."""
 T = TypeVar("T")
 CampaignNumber = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
 Commitment = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-f]{64}\Z")]
@@ -47,7 +47,14 @@ class _PromptsQuery(msgspec.Struct):
 
 
 class CampaignApi(ABC):
-    """Describes the campaigns and submissions of a `relayer`. A subclass knows who is asking, and takes uploads."""
+    """The base class of the HTTP routes with which the gateway's page lists campaigns and submits data.
+
+    It implements the routes that only read. A subclass identifies the visitor, and implements uploads and withdrawals:
+    `PublicDataApi` for anonymous visitors, and `PeopleDataApi` for the people of a hosted network.
+
+    Args:
+        relayer: Knows the open campaigns, and submits the uploads to them.
+    """
 
     def __init__(self, relayer: Relayer) -> None:
         self._relayer = relayer
@@ -56,6 +63,7 @@ class CampaignApi(ABC):
         self._withdrawing = asyncio.Lock()  # apart too, because a withdrawal waits for a block
 
     def routes(self) -> list[web.RouteDef]:
+        """Return the HTTP routes under /data/, for the gateway's server."""
         return [
             web.get("/data/campaigns", self._campaigns),
             web.get("/data/campaigns/{campaign:[0-9]{1,18}}/examples", self._examples),
@@ -74,7 +82,7 @@ class CampaignApi(ABC):
 
     @abstractmethod
     def _reader(self, request: web.Request, campaign: int) -> tuple[str, PromptAssignment]:
-        """Return the account that asks for prompts, and its place among a campaign's contributors. May block."""
+        """Return the account that asks for prompts, and which of the campaign's prompts it gets first. It may block."""
 
     @abstractmethod
     async def _admission(self, request: web.Request) -> web.StreamResponse:
@@ -154,7 +162,10 @@ class CampaignApi(ABC):
             return web.json_response(await asyncio.to_thread(choose, prompts, counts, place))
 
     async def _matches(self, request: web.Request) -> web.StreamResponse:
-        """Return the index of the prompt with each hash in the body, or null, for answers from an earlier campaign."""
+        """Find prompts by the hashes in the request's body, and return the index of each in this campaign, or null.
+
+        The page uses this to move unsent answers from a closed campaign to one that has the same prompts.
+        """
         prompts = self._relayer.prompts(self._relayer.policy(int(request.match_info["campaign"])))
         if prompts is None:
             raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
@@ -213,7 +224,12 @@ async def _read_list(request: web.Request, kind: type[T]) -> T:
 
 
 async def read_chunks(request: web.Request, limit: int) -> AsyncIterator[bytes]:
-    """Yield a request's body as it arrives. Raises an HTTP error if the body stalls, or exceeds `limit` bytes."""
+    """Yield the body of an HTTP request in pieces, as it arrives.
+
+    Raises:
+        HTTPRequestEntityTooLarge: The body exceeds `limit` bytes.
+        HTTPRequestTimeout: Nothing has arrived for `STALL_SECONDS`, or the connection is lost.
+    """
     received = 0
     try:
         while chunk := await asyncio.wait_for(request.content.readany(), STALL_SECONDS):

@@ -1,7 +1,8 @@
-"""What the page shows of a campaign: its prompts, and example rows. Both load in the background, so no request waits.
+"""Fetch a campaign's prompts and example rows, and convert them into texts, images and clips for the page.
 
-Examples come from the sponsor's reference set. Items hold raw pixels and samples, so no stranger's file
-reaches a decoder.
+Both are fetched in the background, so that no request waits. Examples come from the reference set, which is the
+sponsor's own sample of good data. Items hold raw pixels and audio samples, so media are only encoded here, never
+decoded.
 """
 
 import base64
@@ -30,7 +31,8 @@ from hydra_node.web.cache import DocumentCache
 
 MAX_EXAMPLES = 12
 MAX_RECORDINGS = 2
-"""A visitor downloads 43 kB for each second of them."""
+"""The most example recordings that the page shows for a campaign. A visitor downloads 43 kB for each second of audio.
+"""
 MAX_REFERENCE_BYTES = 64 << 20
 THUMBNAIL_SIDE = 192
 MAX_CHARACTERS = 300
@@ -38,12 +40,19 @@ MAX_CHARACTERS = 300
 _log = logging.getLogger(__name__)
 
 Preview = dict[str, str]
-"""A column's `name`, and one of `text`, `image` (a data URL) and `clip` (int16 samples in base64)."""
+"""One cell of a row, ready for a browser to show.
+
+It has the column's `name`, and one of `text`, `image` (a data URL) and `clip` (int16 audio samples in base64).
+"""
 Example = list[Preview]
 
 
 def preview_row(columns: Sequence[Column], cells: items.Cells, max_side: int) -> list[Preview]:
-    """Return the cells that have a value, without the groups. Pictures shrink to `max_side` pixels."""
+    """Convert the cells of one row into texts, JPEG images and audio clips that the gateway's page can show.
+
+    Empty cells are left out, and so are the columns that only describe the contributor, such as a speaker's name or
+    age. Images are shrunk until neither side exceeds `max_side` pixels.
+    """
     shown = [column for column in columns if column.role != "unused" and cells[column.name] is not None]
     return [{"name": column.name} | _preview(column, cells[column.name], max_side) for column in shown]
 
@@ -71,12 +80,19 @@ def _format(column: Column, value: Any) -> str:
 
 
 def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> list[Example]:
-    """Return a campaign's examples, which are fetched in the background. Until then there are none."""
+    """Return a few rows of a campaign's reference set, to show contributors what is wanted. This never blocks.
+
+    The first call starts the download in the background. The list is empty until that has finished.
+    """
     return cache.load(_read_and_discard, store, policy.reference, policy.view).value or []
 
 
 def prompts_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> Prompts | None:
-    """Return a campaign's prompts, or None if it has no valid ones or they are still loading."""
+    """Return a campaign's prompts, such as the sentences to read aloud. This never blocks.
+
+    The first call starts the download in the background. The result is None until that has finished, and also if the
+    campaign has no valid prompts.
+    """
     if policy.prompts is None:
         return None
     # The cache's keys must be hashable, which a policy is not.
@@ -107,7 +123,10 @@ def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, view:
 
 @contextmanager
 def _discarding(store: BlockStore, name: str) -> Iterator[None]:
-    """Leave no download on disk, because anybody can open campaigns and no budget covers them."""
+    """Delete the file with this CID when the context ends, unless the node had it before or has pinned it meanwhile.
+
+    Anybody can open campaigns, and no budget covers their files, so keeping those would let strangers fill the disk.
+    """
     cid = Cid.parse(name)
     was_stored = store.has(cid)
     try:
@@ -118,7 +137,16 @@ def _discarding(store: BlockStore, name: str) -> Iterator[None]:
 
 
 def read_examples(ipfs: IpfsClient, reference: str, view: RowView) -> list[Example]:
-    """Download a campaign's reference, and return a few rows of each class. Blocking; raises StorageError."""
+    """Download a campaign's reference set, and return previews of a few rows, taken from its classes in turn. Blocking.
+
+    Args:
+        ipfs: Fetches the reference set.
+        reference: The CID of the reference set, which is the sponsor's own sample of good data.
+        view: The campaign's columns.
+
+    Raises:
+        StorageError: The reference set is unavailable or too large.
+    """
     data = ipfs.cat(Cid.parse(reference), MAX_REFERENCE_BYTES, timeout=FETCH_TIMEOUT)
     classes: dict[bytes | None, list[items.Item]] = defaultdict(list)
     for item in items.unpack(data):

@@ -1,11 +1,12 @@
-"""Submissions that the gateway pays for and completes after the contributor has left.
+"""Submit browsers' data to campaigns at the gateway's expense, even after the contributor has closed the page.
 
-A record is durable before the contributor gets an answer, and never changes. Each next step follows from the chain and
-is idempotent, so a crash loses nothing. The node's duties settle the bonds, as for any payer.
+A submission takes several transactions: a commitment to its hash, the reveal of its CID, and the claim of its pay. Its
+record is on disk before the contributor gets an answer, and never changes. Each next step follows from the chain's
+events and is idempotent, so a crash loses nothing. The node's duties settle the bonds, as for any payer.
 
-A long campaign leaves thousands of records that only wait for its end. Each tick therefore reads the chain's events
-for the *active* records alone: those on their way to the reveal, and a few others in turn. The turns notice whatever
-is rare or not urgent, such as a reorg, a revocation from elsewhere, or a charge that has lapsed.
+A long campaign leaves thousands of records that only wait for its end. Each tick therefore reads the chain's events for
+the *active* records alone: those on their way to the reveal, and a few others in turn. The turns notice whatever is
+rare or not urgent, such as a reorg, a revocation from elsewhere, or a charge that has lapsed.
 """
 
 import asyncio
@@ -66,18 +67,27 @@ TICK_SECONDS = 1.0  # between looks at the submissions that browsers have queued
 REVISITED_PER_TICK = 16
 RETRY_SECONDS = 5.0
 REFUSED_RETRY_SECONDS = 600
-"""Pause of a step that the token has refused, for example because the contributor is on its blocklist."""
+"""The seconds before retrying a transaction that the token contract has refused, as for an account on its blocklist."""
 CLOSING_SECONDS = 30
-"""Time before the close of a campaign from which a commitment might be mined too late."""
+"""The gateway stops taking uploads this many seconds before a campaign closes, since they might be mined too late."""
 MAX_LABELS = 1000
 COMMIT_GAS = 450_000
-"""The gas limit of a commitment. It is fixed, since a contributor's code could burn a block in its signature check."""
+"""The gas limit of a commitment for a visitor. It is fixed, not estimated.
+
+A contributor can be a contract, whose signature check could otherwise burn a whole block's gas at the gateway's
+expense.
+"""
 REVOKE_GAS = 200_000
-"""The gas limit of a revocation, which is fixed for the same reason."""
+"""The gas limit of a withdrawal for a visitor. It is fixed, since a contributor's own contract could burn any amount.
+"""
 
 
 class RelayStage(StrEnum):
-    """How far a relayed submission has come. It normally passes through the first four stages."""
+    """How far a submission that the gateway has taken from a browser has come on the chain.
+
+    It normally passes through the first four stages: it is stored at the gateway, its hash is committed, its CID is
+    revealed, and validators score it. The other stages end it early.
+    """
 
     QUEUED = auto()
     COMMITTED = auto()
@@ -94,7 +104,22 @@ _LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same i
 
 @dataclass(frozen=True, slots=True)
 class RelayedSubmission(CommitmentOpening):
-    """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei."""
+    """The gateway's stored record of a browser's submission, with all that it needs to commit and reveal that.
+
+    Attributes:
+        id: A random secret, with which the browser asks for the submission's status.
+        campaign: The campaign's ID.
+        account: The contributor's address, which receives the pay.
+        size: The bytes of the packed items.
+        created_at: The chain time at which the gateway has accepted the submission.
+        subnet: On a public gateway, the IP subnet whose share of the budget pays.
+        invitation: The key of the campaign's invitation that the submission uses, or the zero address.
+        min_unchecked: The fewest items that must be paid even if validators cannot judge them.
+        redemption: The signature that gives the invitation to the contributor, if it needs one.
+        max_fee: The most that the gateway pays as the submission's fee, in the token's smallest unit.
+        gas: The wei of ether that the budget has set aside for its transactions.
+        signature: The contributor's authorization of the commitment. It is empty if a host signs later.
+    """
 
     id: str
     campaign: int
@@ -111,22 +136,32 @@ class RelayedSubmission(CommitmentOpening):
 
     @property
     def lot(self) -> Lot:
-        """What is committed. All of its items must be guaranteed."""
+        """The submission as the contract's `commitFor` takes it.
+
+        It demands that the campaign's budget cover all of its items.
+        """
         return Lot(
             self.commitment, self.item_count, self.invitation, self.item_count, self.min_unchecked, self.redemption
         )
 
 
 class Relayer:
-    """Commits, reveals, serves and claims for contributors. A subclass decides which submissions to take.
+    """Takes browsers' submissions through a campaign: it commits, reveals and serves them, and claims their pay.
+
+    This base class stores the submissions and sends their transactions while `running`. A subclass decides which ones
+    to accept: `BudgetedRelayer` on a public gateway, and `PeopleRelayer` on a host's page.
 
     Args:
-        host: The node that serves the data.
-        client: Client with the paying wallet.
+        host: The node that serves the data to validators and sponsors.
+        client: Chain client with the wallet that pays the fees, bonds and gas.
+
+    Attributes:
+        submissions: The stored submissions, by their secret ID.
+        now: The chain time as of the latest poll.
     """
 
     CONCURRENCY = 32
-    """How many commitments, and how many other steps, may wait for a block at once."""
+    """How many commitments, and how many other transactions, the relayer may have waiting for a block at once."""
 
     def __init__(self, host: Host, client: ChainClient) -> None:
         self.client = client
@@ -154,7 +189,12 @@ class Relayer:
     # State, as of the last poll
 
     def open_campaigns(self) -> dict[int, CampaignPolicy]:
-        """Return the campaigns on offer that accept data and whose policies have been fetched."""
+        """Return the campaigns that visitors can submit to now, each with its policy, by ID.
+
+        This never waits for a download.
+
+        A campaign is missing until its policy has been fetched in the background.
+        """
         numbers = [number for number, opened in running_jobs(self._history).items() if opened.kind == Kind.CAMPAIGN]
         found = {}
         for number in self._offered([each for each in numbers if self._is_open(each)]):
@@ -164,39 +204,55 @@ class Relayer:
         return found
 
     def policy(self, campaign: int) -> CampaignPolicy:
-        """Return the policy of one of the `open_campaigns`. Raises RelayRefusedError for any other campaign."""
+        """Return the rules and columns of one of the `open_campaigns`.
+
+        Raises RelayRefusedError for any other campaign.
+        """
         policy = self.open_campaigns().get(campaign)
         if policy is None:
             raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
         return policy
 
     def examples(self, policy: CampaignPolicy) -> list[Example]:
-        """Return the items that the page may show for a campaign, once they have been fetched."""
+        """Return the example rows that the page shows for a campaign.
+
+        There are none while they load, or if they are private.
+        """
         if not policy.reference or has_private_reference(self.client, policy):
             return []
         return examples_of(self._references, self._host.store, policy)
 
     def prompts(self, policy: CampaignPolicy) -> Prompts | None:
-        """Return a campaign's prompts, if it has any and they have been fetched."""
+        """Return a campaign's prompts, such as the sentences to read aloud.
+
+        Return None if it has none, or they are loading.
+        """
         return prompts_of(self._prompts, self._host.store, policy)
 
     async def counts(self, campaign: int, account: str, prompts: Prompts) -> bytes:
-        """Return the validators' counts of a campaign's prompts for an account, or zeros if none of them answers."""
+        """Ask a campaign's validators how often each prompt was answered, to choose the next ones for `account`.
+
+        Returns:
+            One byte for each prompt. All are zero if no validator answers.
+        """
         validators = await asyncio.to_thread(committee_peers, self.client, campaign)
         counts = await fetch_answer_counts(self._host, validators.values(), campaign, account, len(prompts))
         return counts or bytes(len(prompts))
 
     def commit_end(self, campaign: int) -> int:
-        """Return the chain time at which a campaign closes."""
+        """Return the chain time, in Unix seconds, at which a campaign stops taking submissions."""
         return lifecycle.job_state(self._history, campaign).work_end
 
     def pay_seconds(self, campaign: int) -> int | None:
-        """Return the time until a campaign is expected to pay, if that can be told."""
+        """Estimate the seconds from now until a campaign pays its contributors.
+
+        Return None if that cannot be estimated.
+        """
         pay_at = expected_pay_at(self._history, campaign, self.now, self._finality_seconds)
         return None if pay_at is None else pay_at - self.now
 
     def status(self, submission: RelayedSubmission) -> dict[str, Any]:
-        """Return a submission's stage and, once it is scored, each item's score or reason and the pay."""
+        """Describe a submission as JSON for the page: its stage and, once it is scored, its scores and its pay."""
         stage = self._stage(submission)
         pay_error = self._pay_errors.get((submission.campaign, submission.account), "")
         status: dict[str, Any] = {
@@ -230,6 +286,10 @@ class Relayer:
         return is_active and self.now + CLOSING_SECONDS < self.commit_end(campaign)
 
     def _commit_event(self, each: RelayedSubmission, *, final: bool = False) -> Committed | None:
+        """Return the event with which a submission was committed on the chain, if any.
+
+        With `final`, only a finalized one counts.
+        """
         # Anyone may send the signed commitment first, or copy it under another name.
         events = self._history.find(
             Committed, final=final, job_id=each.campaign, contributor=each.account, commitment=each.commitment
@@ -238,6 +298,7 @@ class Relayer:
         return min(events, key=lambda event: event.payer != self.client.address, default=None)
 
     def _number(self, submission: RelayedSubmission) -> int:
+        """Return a submission's ID in the contract, or 0 if it has not been committed."""
         event = self._commit_event(submission)
         return event.submission_id if event else 0
 
@@ -280,11 +341,16 @@ class Relayer:
         return submission, prepared.payload
 
     def _keep(self, new: RelayedSubmission, payload: bytes) -> None:
-        """Store a submission durably, and queue it. The caller holds `_admission`. Raises RelayRefusedError."""
+        """Store a submission on disk, and queue its commitment.
+
+        The caller holds `_admission`. Raises RelayRefusedError.
+        """
         # Deleting the submission would later delete the operator's own copy too.
         is_own = any(each.cid == new.cid for each in self.submissions.values())
         if not is_own and self._host.store.is_pinned(Cid.parse(new.cid)):
             raise RelayRefusedError("the gateway already holds these items")
+        # The data comes first. After a crash in between, a record without its data would be committed, and lose its
+        # bond.
         self._host.ipfs.add(payload)
         self._store.put(new.id, asdict(new))
         self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
@@ -306,19 +372,21 @@ class Relayer:
         self._erased.discard(key)
 
     def revoke(self, campaign: int, account: str, commitment: bytes, signature: bytes) -> None:
-        """Revoke a submission at the gateway's expense, and return once that is mined. It is safe to repeat.
+        """Withdraw a visitor's submission on the chain at the gateway's expense, and wait until that is mined.
+
+        Safe to repeat.
 
         This needs only the chain, so it also works after the gateway has deleted its record.
 
         Args:
-            campaign: Campaign ID.
+            campaign: The campaign's ID.
             account: The contributor's address.
-            commitment: The commitment that it signed.
-            signature: Its signature of `revoke_authorization`.
+            commitment: The hash under which the submission was committed.
+            signature: The contributor's signature of `revoke_authorization`.
 
         Raises:
             RelayRefusedError: The signature is wrong, or no such submission was made through this gateway.
-            RevertedError: The registry refused.
+            RevertedError: The contract has refused.
         """
         if recover_typed_data_signer(revoke_authorization(self.client, campaign, commitment), signature) != account:
             raise RelayRefusedError("the signature is not the contributor's", remedy="use the account that submitted")
@@ -350,7 +418,7 @@ class Relayer:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
-        """Follow the chain and advance every submission for the duration of the context."""
+        """Load the stored submissions, and send their due transactions in the background until the context ends."""
         tasks = TaskOwner()
         try:
             await asyncio.to_thread(self._load)
@@ -404,11 +472,14 @@ class Relayer:
             running |= {name: tasks.start(attempt(step)) for name, step in due.items() if name not in running}
 
     def _urgency(self) -> Urgency:
-        """Hurry while a campaign takes data, since browsers are then told how much time and room is left."""
+        """Poll the chain often while a campaign takes data, since browsers show how much time and room is left."""
         return Urgency.WORKING if self.open_campaigns() else Urgency.IDLE
 
     def _due_steps(self) -> dict[str, Callable[[], None]]:
-        """Return the steps that are due. Steps of the same name must not overlap."""
+        """Return the actions that are due, such as reveals and claims, by name.
+
+        Actions with the same name must not overlap.
+        """
         self.now = self._history.now
         due = self._due_payments()
         queued, unneeded = [], []
@@ -418,6 +489,8 @@ class Relayer:
             if stage is RelayStage.QUEUED:
                 queued.append(each)
             elif stage is RelayStage.COMMITTED:
+                # A reveal waits for a final commitment. If a reorg undid that, anybody could commit the revealed data
+                # first.
                 if self._commit_event(each, final=True) == self._commit_event(each):
                     due[each.id] = partial(each.reveal, self.client, self._number(each))
             elif self._has_expired(each) or (stage is RelayStage.REVOKED and each.id not in self._erased):

@@ -1,6 +1,7 @@
-"""The routes under /data/ of a public gateway, whose visitors are anonymous and sign with keys of their own.
+"""The HTTP routes under /data/ of a public gateway, whose visitors are anonymous and sign with keys of their own.
 
-Unsigned uploads stay in bounded memory, of which each subnet gets a share.
+A submission takes two requests: the upload, which returns the values to sign, and the signature. In between, the upload
+stays in memory. That memory is limited, and each IP subnet gets only a share of it.
 """
 
 import asyncio
@@ -25,14 +26,24 @@ from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.web.server import client_key, parse_query
 
 MAX_BUFFERED_BYTES = 256 * 2**20
-"""Limit on all uploads in progress, and separately on all that await a signature."""
+"""The memory for all uploads that are still arriving. Those that await a signature get the same amount again."""
 MAX_PER_SUBNET = 4
-"""How many requests of a subnet are served at once. The others wait, as when a whole class taps Submit."""
+"""How many uploads and withdrawals of one IP subnet are served at once. The others wait, as when a class taps Submit.
+"""
 UPLOAD_SECONDS = DRAFT_SECONDS = 300.0
 Signature = Annotated[str, msgspec.Meta(pattern=r"\A0x([0-9a-fA-F]{130})?\Z")]
 
 
 class UploadQuery(msgspec.Struct):
+    """The URL parameters of an upload to a public gateway.
+
+    Attributes:
+        campaign: The campaign's ID.
+        account: The address of the visitor, who will sign the submission.
+        redemption: The signature with which the key of an invitation link gives its invitation to that account, if any.
+        keep_personal_data: Whether the visitor has chosen to submit texts that seem to contain personal data.
+    """
+
     campaign: int
     account: str
     redemption: Signature = "0x"
@@ -40,19 +51,31 @@ class UploadQuery(msgspec.Struct):
 
 
 class AdmissionQuery(msgspec.Struct):
+    """The URL parameters with which an anonymous visitor says who is asking about a campaign.
+
+    They are not authenticated.
+    """
+
     account: str
     link_key: str = ""  # the address of an invitation link's key, which is public
 
     def addresses(self) -> tuple[str, str]:
-        """Return both fields with checksums. Raises HydraError."""
+        """Return `account` and `link_key` as checksummed addresses; an empty key stays empty.
+
+        Raises HydraError if invalid.
+        """
         return parse_address(self.account), self.link_key and parse_address(self.link_key)
 
 
 class SignatureQuery(msgspec.Struct):
+    """The URL parameter with a visitor's signature of an earlier upload, which lets the gateway commit it."""
+
     signature: Signature
 
 
 class WithdrawalQuery(msgspec.Struct):
+    """The URL parameters with which a visitor withdraws a submission: which one it is, and a signature."""
+
     campaign: CampaignNumber
     account: str
     commitment: Commitment
@@ -74,6 +97,7 @@ class PublicDataApi(CampaignApi):
         self._buffered: Counter[str] = Counter()
 
     def routes(self) -> list[web.RouteDef]:
+        """Return the HTTP routes under /data/, including the one through which a visitor signs an upload."""
         return [*super().routes(), web.post("/data/submissions/{id}", self._sign)]
 
     def _account_of(self, request: web.Request) -> str:
@@ -169,7 +193,7 @@ class PublicDataApi(CampaignApi):
         return web.json_response({})
 
     def _turn(self, request: web.Request) -> asyncio.Semaphore:
-        """Return the queue of a request's subnet. The server bounds its length."""
+        """Return the semaphore for which the requests of one IP subnet queue. The server limits how many can wait."""
         return self._turns.setdefault(client_key(request), asyncio.Semaphore(MAX_PER_SUBNET))
 
 

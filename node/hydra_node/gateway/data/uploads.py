@@ -1,7 +1,8 @@
-"""What the page asks a visitor for, and how its upload becomes a campaign's items.
+"""Which of a campaign's columns the page asks a visitor for, and how a browser's upload becomes the campaign's items.
 
-An upload is a sequence of records. Each has two little-endian uint32, the index of its prompt (0 in a campaign without
-any) and the length of what follows, and then an item of the `asked_columns`. The gateway adds the prompt's cells.
+An upload is a sequence of records. Each starts with two little-endian uint32: the index of its prompt, which is 0 in a
+campaign without prompts, and the length of what follows. Then comes an encoded item with only the `asked_columns`. The
+gateway adds the prompt's own cells, such as the sentence that was read.
 """
 
 import struct
@@ -22,18 +23,22 @@ from hydra_node.system.sandbox.process import CallLimits, Sandbox, TimeBasis
 
 MAX_UPLOAD_BYTES = 16 * 2**20
 MAX_TEXT_BYTES = 256 * 1024
-"""Limit on an upload's texts. Searching crafted ones for personal data takes up to 10 s a megabyte."""
+"""The most text in one upload. Searching crafted texts for personal data takes up to 10 seconds for each megabyte."""
 SEARCH_LIMITS = CallLimits(seconds=30, memory=2**30, clock=TimeBasis.CPU)
 MAX_SUGGESTIONS = 200
 HEADER = struct.Struct("<II")
 
 
 class RelayRefusedError(HydraError):
-    """The gateway does not pay for a submission."""
+    """The gateway refuses to submit or withdraw a visitor's data, for example because the campaign is full."""
 
 
 class AskFrequency(StrEnum):
-    """How often the page asks a visitor for a column."""
+    """How often the gateway's form asks a visitor to fill in a column.
+
+    A recording is asked for `EACH` item, a speaker's dialect only `ONCE`, and the sentence that the sponsor supplies
+    `NEVER`.
+    """
 
     EACH = auto()
     ONCE = auto()
@@ -41,14 +46,18 @@ class AskFrequency(StrEnum):
 
 
 class UploadedRow(NamedTuple):
-    """The cells that a visitor has filled in, and the index of the prompt that they answer."""
+    """One row of a browser's upload: the index of the prompt that it answers, and the cells that were filled in."""
 
     prompt: int
     cells: items.Cells
 
 
 def how_asked(policy: CampaignPolicy, column: Column) -> AskFrequency:
-    """Return how often the page asks for a column. Groups describe the visitor, except in the rows of a table."""
+    """Return whether the gateway's form asks for a campaign's column for each item, once, or never.
+
+    It never asks for what the sponsor supplies. A column that the model does not use, such as a dialect, describes the
+    visitor and is asked once, unless the campaign collects the rows of a table.
+    """
     is_supplied = policy.prompts is not None and column.name in policy.prompts.columns
     if is_supplied or column.role == "system":
         return AskFrequency.NEVER
@@ -57,12 +66,12 @@ def how_asked(policy: CampaignPolicy, column: Column) -> AskFrequency:
 
 
 def asked_columns(policy: CampaignPolicy) -> list[Column]:
-    """Return the columns that a visitor fills in, in the campaign's order."""
+    """Return the campaign's columns that a visitor fills in, as opposed to those that the sponsor supplies."""
     return [column for column in policy.columns if how_asked(policy, column) is not AskFrequency.NEVER]
 
 
 def describe_column(policy: CampaignPolicy, column: Column) -> dict[str, Any]:
-    """Return what the page needs to make a column's field."""
+    """Describe a campaign's column as JSON values, from which the gateway's page builds the column's form field."""
     return {
         "name": column.name,
         "kind": column.kind,
@@ -75,17 +84,20 @@ def describe_column(policy: CampaignPolicy, column: Column) -> dict[str, Any]:
 
 
 def max_items(policy: CampaignPolicy) -> int:
-    """Return the most items in an upload. Each counts at its largest, since prompts can make it so."""
+    """Return the most items that one upload to a campaign may have, if each had the largest possible size."""
     return min(policy.max_items, MAX_UPLOAD_BYTES // (HEADER.size + policy.view.item_bytes))
 
 
 def max_bytes(policy: CampaignPolicy) -> int:
-    """Return the size of the largest upload."""
+    """Return the size in bytes of the largest valid upload to a campaign."""
     return max_items(policy) * (HEADER.size + items.max_bytes(asked_columns(policy)))
 
 
 def parse(policy: CampaignPolicy, body: bytearray) -> list[UploadedRow]:
-    """Return the rows of an untrusted upload. Raises HydraError."""
+    """Decode the body of a browser's untrusted upload into rows.
+
+    Raises HydraError if it is malformed or has too many.
+    """
     columns = asked_columns(policy)
     rows: list[UploadedRow] = []
     end = 0
@@ -102,7 +114,11 @@ def parse(policy: CampaignPolicy, body: bytearray) -> list[UploadedRow]:
 
 
 def complete(policy: CampaignPolicy, rows: Sequence[UploadedRow], prompts: Prompts | None) -> list[items.Item]:
-    """Return the items of uploaded rows, with the cells of their `prompts`, if any. Raises HydraError."""
+    """Turn uploaded rows into a campaign's encoded items, adding the cells of the prompt that each row answers, if any.
+
+    Raises:
+        HydraError: A row names a prompt that does not exist, or does not fit the campaign's columns.
+    """
     if prompts is None:
         return [items.encode(policy.columns, row.cells) for row in rows]
     if any(row.prompt >= len(prompts) for row in rows):
@@ -111,9 +127,12 @@ def complete(policy: CampaignPolicy, rows: Sequence[UploadedRow], prompts: Promp
 
 
 async def find_personal_data(policy: CampaignPolicy, rows: Sequence[UploadedRow]) -> list[dict[str, Any]]:
-    """Return the index and the first finding, masked, of each row that has personal data.
+    """Search the texts of uploaded rows for personal data, such as phone numbers, so that the page can warn.
 
-    The search runs in a sandbox. In a thread, its regular expressions would keep the interpreter from the event loop.
+    The search runs in a sandbox process. In a thread, its regular expressions would hold the GIL and stall the server.
+
+    Returns:
+        For each row with a finding: its `index`, the `kind` of the first finding, and that finding `masked`.
 
     Raises:
         RelayRefusedError: The texts are too long.

@@ -1,4 +1,9 @@
-"""Which browsers may compute for a gateway, what the gateway owes them, and how it finds one that lies (decision 0135).
+"""Records the work that browsers compute for a gateway, pays for it, and bans a browser whose result was false.
 
-Start at `ledger`, which keeps the books. `payouts` follows each job to its end, and then sends the wages.
+The contracts know only the gateway, as one trainer. It passes its pay on to its browsers, and its stake is lost if one
+of them lies.
+
+Start at `ledger`, the SQLite file with the work and the pay. `invitations` keeps, in the same file, which devices may
+compute. `payouts` follows each job on the chain, and sends the pay when the job has ended. If validators convict the
+gateway, `tracing` finds the browser that is to blame.
 """

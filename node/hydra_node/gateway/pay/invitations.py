@@ -1,7 +1,7 @@
-"""Invitations, with which a gateway's operator admits the devices that may compute.
+"""The invitations with which the operator of a public gateway admits the devices that may compute gradients.
 
-An invitation is a link with a secret, and admits the first key that presents the secret. If that device lies, the
-operator bears the loss. Functions run in a `BrowserLedger.transaction`.
+An invitation is a link with a secret, and admits the first key that presents the secret. If that device returns a false
+result, the operator bears the loss. Each function takes the connection of a `BrowserLedger.transaction`.
 """
 
 import hashlib
@@ -22,7 +22,7 @@ CREATE TABLE IF NOT EXISTS page (url TEXT);
 
 
 class InvitationState(StrEnum):
-    """Whether an invitation still awaits its device. A false result also revokes it."""
+    """Whether an invitation to compute for a gateway is still unused, is bound to a device, or has been revoked."""
 
     UNUSED = auto()
     USED = auto()
@@ -47,13 +47,13 @@ class Invitation:
 
 
 def remember_page(db: sqlite3.Connection, url: str) -> None:
-    """Store the URL of the gateway's page, so that another process can make links to it."""
+    """Store the URL of the gateway's page in its ledger, so that another process can make invitation links."""
     db.execute("DELETE FROM page")
     db.execute("INSERT INTO page VALUES (?)", (url,))
 
 
 def page_url(db: sqlite3.Connection) -> str:
-    """Return the URL at which the gateway last served. Raises HydraError if the gateway has never run."""
+    """Return the URL at which the gateway last served its page. Raises HydraError if the gateway has never run."""
     page = db.execute("SELECT url FROM page").fetchone()
     if page is None:
         remedy = "start `hydra-node gateway` first, with the same --wallet and --data-dir"
@@ -62,7 +62,13 @@ def page_url(db: sqlite3.Connection) -> str:
 
 
 def create(db: sqlite3.Connection) -> Invitation:
-    """Make an invitation for one device. Raises HydraError if the gateway has never run."""
+    """Create an invitation for one device to compute, and return it with its secret link.
+
+    Only a hash of that is stored.
+
+    Raises:
+        HydraError: The gateway has never run, so its URL is unknown.
+    """
     url = page_url(db)
     secret = secrets.token_hex(16)
     number = db.execute("INSERT INTO invitations (secret_hash) VALUES (?)", (_hash(secret),)).lastrowid
@@ -72,20 +78,30 @@ def create(db: sqlite3.Connection) -> Invitation:
 
 
 def redeem(db: sqlite3.Connection, secret: str, signer: str) -> None:
-    """Bind an invitation to a key. Safe to repeat. Raises HydraError, with a sentence for the visitor."""
+    """Bind the invitation with this `secret` to the browser with the address `signer`, which may then compute.
+
+    Safe to repeat.
+
+    Raises:
+        HydraError: The invitation is unknown, revoked, or bound to another browser. The message is for the visitor.
+    """
     update = "UPDATE invitations SET signer = ? WHERE secret_hash = ? AND signer IN ('', ?) AND NOT revoked"
     if not db.execute(update, (signer, _hash(secret), signer)).rowcount:
         raise HydraError("This invitation was used in another browser, or is revoked or incomplete. Ask for a new one.")
 
 
 def is_invited(db: sqlite3.Connection, signer: str) -> bool:
-    """Return whether a key has used an invitation that has not been revoked."""
+    """Return whether the browser with the address `signer` has redeemed an invitation that is not revoked."""
     found = db.execute("SELECT 1 FROM invitations WHERE signer = ? AND NOT revoked", (signer,))
     return found.fetchone() is not None
 
 
 def revoke(db: sqlite3.Connection, number: int) -> None:
-    """End an invitation. A device that has used it keeps its pay, and gets no more work. Raises HydraError."""
+    """Revoke the invitation with this number. A device that has used it keeps its pay, but gets no more work.
+
+    Raises:
+        HydraError: There is no such invitation.
+    """
     invitation = next((each for each in list_all(db) if each.number == number), None)
     if invitation is None:
         raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node device list")
@@ -95,12 +111,12 @@ def revoke(db: sqlite3.Connection, number: int) -> None:
 
 
 def revoke_key(db: sqlite3.Connection, signer: str) -> None:
-    """End the invitations that a key has used, if any."""
+    """Revoke all invitations to compute that the browser with the address `signer` has redeemed, if there are any."""
     db.execute("UPDATE invitations SET revoked = 1 WHERE signer = ?", (signer,))
 
 
 def list_all(db: sqlite3.Connection) -> list[Invitation]:
-    """Return all invitations, oldest first."""
+    """Return all of a gateway's invitations for devices, oldest first, without their secret links."""
     found = []
     for number, signer, is_revoked in db.execute("SELECT number, signer, revoked FROM invitations"):
         state = InvitationState.USED if signer else InvitationState.UNUSED

@@ -1,11 +1,13 @@
-"""A gateway's books, in one SQLite file. Every change is one transaction, so a crash neither loses nor doubles money.
+"""The gateway's record of what its browsers have computed and what it owes them, in one SQLite file.
 
-A browser's money passes through these stages:
+Every change is one transaction, so a crash neither loses nor doubles money. A browser is known by its *signer*, the
+lowercase address that is paid for its results. Amounts are in wei, the token's smallest unit. A browser's money passes
+through these stages:
 
-    credit     an accepted result, until its step is certified
-    wages      certified pay in a job that has not ended; a browser that lies in that job does not get them
-    saved      pay from jobs that have ended, while it is too little to be worth a transfer
-    payment    on its way to the browser's address, or sent
+- *credit*: an accepted result, until validators have certified its step.
+- *wages*: certified pay in a job that has not ended. A browser that lies in that job does not get them.
+- *saved*: pay from jobs that have ended, while it is too little to be worth a transfer.
+- *payment*: a transfer to the browser's address that is due.
 """
 
 import contextlib
@@ -39,23 +41,31 @@ CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, signer TEXT, wei TEXT)
 
 
 class WageTerms(msgspec.Struct, frozen=True):
-    """What a gateway offers its browsers in one job.
+    """What a gateway pays its browsers in one training job: the job's own rate, less the gateway's commission.
 
     Attributes:
-        rate: The job's pay for a sample.
-        commission: The gateway's share of the pay for its browsers' samples, in basis points.
+        rate: The job's pay for one sample, in wei.
+        commission: The share of that pay that the gateway keeps, in basis points.
     """
 
     rate: int
     commission: int
 
     def wage(self, samples: int) -> int:
-        """Return a browser's pay for certified `samples`."""
+        """Return a browser's pay in wei for computing this many samples, after the commission, rounded down."""
         return samples * self.rate * (BASIS_POINTS - self.commission) // BASIS_POINTS
 
 
 class UncheckedResult(NamedTuple):
-    """A result that was used as it came: the `digest` that `signer` signed, and the digest of what it was given."""
+    """A browser's gradient that the gateway has used without recomputing it.
+
+    It is kept to find the culprit of a false step.
+
+    Attributes:
+        signer: The browser's address.
+        inputs: The `inputs_digest` of the weights and the micro-batch that the browser was given.
+        digest: The `result_digest` that the browser has signed.
+    """
 
     signer: str
     inputs: bytes
@@ -63,7 +73,10 @@ class UncheckedResult(NamedTuple):
 
 
 class Payment(NamedTuple):
-    """A transfer that is due. Its `id` keeps it from being sent twice."""
+    """A transfer of `wei` that the gateway owes to the browser with the address `signer`.
+
+    Its `id` prevents sending it twice.
+    """
 
     id: str
     signer: str
@@ -71,13 +84,13 @@ class Payment(NamedTuple):
 
 
 class GatewayAccount(msgspec.Struct):
-    """What a gateway knows about one key across jobs.
+    """A gateway's totals for one browser's address, across all training jobs.
 
     Attributes:
-        saved: The wei from ended jobs that are still too few to send.
-        paid: The wei that were sent to the key's address.
-        samples: The number of samples accepted from the key.
-        is_banned: Whether it has returned a false result.
+        saved: The wei from ended jobs that are still too few to be worth a transfer.
+        paid: The wei that were sent to the address.
+        samples: The number of samples whose gradients the gateway has accepted from the browser.
+        is_banned: Whether the browser has returned a false result, and therefore gets no more work.
     """
 
     saved: int = 0
@@ -87,16 +100,16 @@ class GatewayAccount(msgspec.Struct):
 
 
 class JobPayroll(msgspec.Struct):
-    """A job whose browsers are yet to be paid.
+    """What a gateway owes its browsers for one training job that is not paid out yet, and how the work was divided.
 
     Attributes:
-        terms: What was promised when the gateway first offered the job.
-        wages: The certified wei of each key that has worked in the job.
-        liars: The keys that have returned a false result in the job.
-        segments: How many certified segments have been turned into wages.
-        is_convicted: Whether validators have found a false step of the gateway's.
-        is_traced: Whether the gateway has recomputed that step.
-        computed: The samples that the gateway has computed.
+        terms: The pay that was promised when the gateway first offered the job.
+        wages: The certified pay in wei of each browser that has worked in the job, by address.
+        liars: The browsers that have returned a false result in the job.
+        segments: How many of the job's certified segments, which are runs of steps, have been turned into wages.
+        is_convicted: Whether validators have found that the gateway has signed a false step.
+        is_traced: Whether the gateway has recomputed that step to find the browser to blame.
+        computed: The samples that the gateway has computed itself, including its checks.
         delegated: The samples that it has accepted from browsers.
         checked: The delegated samples that the gateway has recomputed.
     """
@@ -113,7 +126,14 @@ class JobPayroll(msgspec.Struct):
 
 
 class GradientWork(NamedTuple):
-    """The outcome of one gradient: the `accepted` samples of each browser, and those that the gateway computed."""
+    """Who has computed which part of a gateway's gradient in one training step, as the ledger records it.
+
+    Attributes:
+        accepted: The number of samples accepted from each browser, by address.
+        unchecked: The browsers' results that the gateway has not recomputed.
+        computed: The samples that the gateway has computed itself, including its checks.
+        checked: The browsers' samples that the gateway has recomputed.
+    """
 
     accepted: Mapping[str, int]
     unchecked: Sequence[UncheckedResult] = ()
@@ -122,7 +142,15 @@ class GradientWork(NamedTuple):
 
 
 class AccountStatement(NamedTuple):
-    """An account, with its wei in credits (`pending`), in wages (`certified`) and in payments (`sending`)."""
+    """A browser's balances at a gateway, as its page shows them. Amounts are in wei.
+
+    Attributes:
+        account: The totals from all jobs, including what is saved up and what is paid.
+        pending: The pay for accepted work that validators have not certified yet.
+        certified: The pay for certified work in jobs that have not ended.
+        sending: The transfers that are due, but not confirmed yet.
+        is_invited: Whether the browser may compute.
+    """
 
     account: GatewayAccount
     pending: int
@@ -132,17 +160,17 @@ class AccountStatement(NamedTuple):
 
 
 class ClosedJob(NamedTuple):
-    """A job's last `payroll`, and the `wages` of its honest browsers in wei."""
+    """The final `payroll` of a job that the ledger has closed, and the total `wages` in wei of its honest browsers."""
 
     payroll: JobPayroll
     wages: int
 
 
 def scale_claims(claims: Mapping[str, int], available: int) -> dict[str, int]:
-    """Return the claims, cut in proportion if they exceed what is `available`.
+    """Return each browser's claim to pay, reduced in proportion if together they exceed the wei that are `available`.
 
-    A hostile sponsor can have a step computed many times and pay for it once. Without the cut, the wages for that step
-    could empty the gateway's wallet.
+    A hostile sponsor can have a step computed many times and pay for it once. Without the reduction, the wages for that
+    step could empty the gateway's wallet.
     """
     total = sum(claims.values())
     if total <= available:
@@ -151,16 +179,21 @@ def scale_claims(claims: Mapping[str, int], available: int) -> dict[str, int]:
 
 
 def ledger_path(client: ChainClient, node_folder: Path) -> Path:
-    """Return where a gateway keeps its ledger. Each deployment has its own, because their job IDs overlap."""
+    """Return the path of the SQLite file in which a gateway records its browsers' work and pay.
+
+    Each deployment of the contracts has its own file, because their job IDs overlap.
+    """
     return node_folder / "ledgers" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}.sqlite"
 
 
 class BrowserLedger:
-    """The books of one gateway. Methods block, may be called from any thread, and may raise `sqlite3.Error`.
+    """A gateway's database of the work that its browsers have computed, the pay that it owes them, and who is banned.
+
+    Create it with `opened`. The methods block, may be called from any thread, and may raise `sqlite3.Error`.
 
     Attributes:
-        min_payout: The wei below which a payment is not worth the gas. Less than that is saved up.
-        needs_invitations: Whether only a key with a device's invitation may work. A host's page admits people instead.
+        min_payout: The wei below which a transfer is not worth its gas. Less than that is saved up.
+        needs_invitations: Whether only invited devices may compute. On a host's page, confirmed people do instead.
     """
 
     def __init__(self, db: sqlite3.Connection, min_payout: int, needs_invitations: bool) -> None:
@@ -172,7 +205,11 @@ class BrowserLedger:
     @classmethod
     @contextlib.contextmanager
     def opened(cls, path: Path | None, min_payout: int = 1, *, needs_invitations: bool = True) -> Iterator[Self]:
-        """Open or create a ledger; without a `path`, in memory. Raises HydraError."""
+        """Open or create a gateway's ledger for the duration of the context. Without a `path`, it is kept in memory.
+
+        Raises:
+            HydraError: The file is damaged, or cannot be written.
+        """
         if path is not None:
             filesystem.private_directory(path.parent)
         try:
@@ -189,40 +226,55 @@ class BrowserLedger:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """Lock the file against other threads and processes, and commit when the block ends without an error."""
+        """Yield the ledger's SQLite connection, locked against other threads and processes.
+
+        Commit unless the block raises.
+        """
         with self._lock, transaction(self._db) as db:
             yield db
 
     # A job, from its first step to its end
 
     def open_job(self, job_id: int, terms: WageTerms) -> WageTerms:
-        """Begin a job's payroll and return its terms. After a restart, these are the ones that were first promised."""
+        """Start recording browsers' pay for a job, and return the terms of pay that apply.
+
+        If the job is already open, as after a restart, the terms that were first promised stay in force.
+        """
         with self.transaction() as db:
             db.execute("INSERT OR IGNORE INTO jobs VALUES (?, ?)", (job_id, msgspec.json.encode(JobPayroll(terms))))
             return self._payrolls()[job_id].terms
 
     def payrolls(self) -> dict[int, JobPayroll]:
-        """Return the jobs that have not been closed, oldest first."""
+        """Return the payroll of each job whose browsers have not been paid out yet, by job ID, oldest first."""
         with self.transaction():
             return self._payrolls()
 
     def invited(self, signers: Iterable[str]) -> set[str]:
-        """Return those of the keys that may get work: they have a valid invitation, and have never lied."""
+        """Return those of these browsers' addresses that may compute: not banned, and invited if that is required."""
         with self.transaction():
             return {signer for signer in signers if self._is_invited(signer)}
 
     def suspects(self) -> set[str]:
-        """Return the keys that have worked in a job whose conviction has not been traced yet."""
+        """Return the browsers of any job in which the gateway was convicted, as long as the culprit is unknown.
+
+        The gateway recomputes all results of these browsers.
+        """
         untraced = [payroll for payroll in self.payrolls().values() if payroll.is_convicted and not payroll.is_traced]
         return {signer for payroll in untraced for signer in payroll.wages}
 
     def record(self, job_id: int, step: int, work: GradientWork) -> None:
-        """Credit a gradient's results. This must precede its use, or a crash would erase the trace of a lie."""
+        """Record the browsers' results for one step of a job, which earn pay once validators certify the step.
+
+        Call this before the gradient is used. Otherwise, a crash could erase the evidence of who has signed a false
+        result.
+        """
         with self._changing(job_id) as payroll:
             for signer, samples in work.accepted.items():
                 account = self._account(signer)
                 account.samples += samples
                 self._save(signer, account)
+                # This makes the browser one of the `suspects` after a conviction, even if none of its work is
+                # certified.
                 payroll.wages.setdefault(signer, 0)
                 self._db.execute("INSERT INTO credits VALUES (?, ?, ?, ?)", (job_id, step, signer, samples))
             rows = [(job_id, step, *each) for each in work.unchecked]
@@ -232,7 +284,13 @@ class BrowserLedger:
             payroll.delegated += sum(work.accepted.values())
 
     def certify(self, job_id: int, paid_samples: Mapping[int, int]) -> None:
-        """Turn the credits of the next segment into wages, given the gateway's samples in each of its steps."""
+        """Turn browsers' recorded work into wages, for the next run of steps that validators have certified.
+
+        Args:
+            job_id: The job.
+            paid_samples: How many of the gateway's samples the job pays for, in each of those steps. A step that was
+                computed twice is paid once, so its browsers share that pay.
+        """
         with self._changing(job_id) as payroll:
             wages = Counter[str]()
             for step, credited in self._take_credits(job_id, before=max(paid_samples) + 1).items():
@@ -242,18 +300,28 @@ class BrowserLedger:
             payroll.segments += 1
 
     def unchecked(self, job_id: int, step: int) -> list[UncheckedResult]:
-        """Return the results that entered a step unchecked, in any launch."""
+        """Return the browsers' results that were used for a step without a check, in every attempt at that step."""
         with self.transaction() as db:
             rows = db.execute("SELECT signer, inputs, digest FROM unchecked WHERE job = ? AND step = ?", (job_id, step))
             return [UncheckedResult(*row) for row in rows]
 
     def mark_convicted(self, job_id: int) -> None:
-        """Note that validators have found a false step of the gateway's, for which any browser may be to blame."""
+        """Record that validators have found a false step of the gateway's in a job.
+
+        All of its browsers become `suspects`.
+        """
         with self._changing(job_id) as payroll:
             payroll.is_convicted = True
 
     def ban(self, job_id: int, liars: Iterable[str], *, ends_trace: bool = False) -> None:
-        """Bar keys for good, and cancel their wages in this job. If that `ends_trace`, the other keys are cleared."""
+        """Ban the browsers that have returned a false result for good, and cancel their wages in this job.
+
+        Args:
+            job_id: The job in which they have lied.
+            liars: Their addresses.
+            ends_trace: Whether these are all the culprits of the gateway's conviction, so that the job's other browsers
+                stop being `suspects`.
+        """
         with self._changing(job_id) as payroll:
             payroll.is_traced |= ends_trace
             for signer in liars:
@@ -264,7 +332,13 @@ class BrowserLedger:
                 self._save(signer, account)
 
     def close_job(self, job_id: int, paid_steps: int, earned: int) -> ClosedJob:
-        """Pay the wages of a job that has ended, and has paid the gateway `earned` wei for `paid_steps`."""
+        """Settle an ended job: turn its honest browsers' wages into payments or savings, and delete its records.
+
+        Args:
+            job_id: The job.
+            paid_steps: The number of steps that the job has paid for. Later work earns nothing.
+            earned: The wei that the job has paid the gateway. The browsers get no more than this in total.
+        """
         with self.transaction() as db:
             payroll = self._payrolls()[job_id]
             # The last segments may no longer be available, so their credits share what the job has paid for them.
@@ -287,7 +361,7 @@ class BrowserLedger:
     # A visitor's account
 
     def statement(self, signer: str) -> AccountStatement:
-        """Return a key's balances, which are all zero for an unknown key."""
+        """Return the balances of the browser with the address `signer`. They are all zero for an unknown address."""
         with self.transaction() as db:
             credited = dict(db.execute("SELECT job, SUM(samples) FROM credits WHERE signer = ? GROUP BY job", [signer]))
             pending = certified = 0
@@ -302,18 +376,18 @@ class BrowserLedger:
     # The gateway's debts
 
     def saved(self) -> int:
-        """Return the wei in the gateway's wallet that belong to browsers, but are too few to send to any of them."""
+        """Return the total wei that the gateway holds for browsers whose pay is too small to be worth a transfer."""
         with self.transaction() as db:
             rows = db.execute("SELECT account FROM accounts")
             return sum(msgspec.json.decode(account, type=GatewayAccount).saved for (account,) in rows)
 
     def payments(self) -> list[Payment]:
-        """Return the transfers that are due."""
+        """Return the transfers to browsers that are due and not yet marked as sent, oldest first."""
         with self.transaction():
             return self._payments()
 
     def mark_sent(self, payment: Payment) -> None:
-        """Record a successful transfer. Safe to repeat."""
+        """Record that a payment has reached its browser, so that it is no longer due. Safe to repeat."""
         with self.transaction() as db:
             if db.execute("DELETE FROM payments WHERE id = ?", (payment.id,)).rowcount:
                 account = self._account(payment.signer)
@@ -324,6 +398,7 @@ class BrowserLedger:
 
     @contextlib.contextmanager
     def _changing(self, job_id: int) -> Iterator[JobPayroll]:
+        """Yield a job's payroll within a transaction, and save the changes to it."""
         with self.transaction() as db:
             payroll = self._payrolls().get(job_id)
             if payroll is None:  # a job can end while a step of it is still being computed

@@ -1,4 +1,4 @@
-"""Follow each of a gateway's jobs on chain: count certified wages, trace accusations, and pay when it has ended."""
+"""Follow a gateway's jobs on the chain: count its browsers' certified work, trace false results, and send the pay."""
 
 import asyncio
 import contextlib
@@ -39,13 +39,15 @@ _log = logging.getLogger(__name__)
 
 
 class Payouts:
-    """Follows each job in the ledger until its browsers are paid, also after a restart.
+    """Pays a gateway's browsers: it follows each job on the chain, and transfers the wages when the job has ended.
+
+    All progress is in the ledger, so it goes on after a restart.
 
     Args:
         client: Chain client with the gateway's wallet, which sends the pay.
-        host: The gateway's peer, which fetches segments, evidence and settlements.
-        ledger: The gateway's books.
-        report: Receives a `Notice` for each job that has ended, and for each liar that is traced.
+        host: The gateway's peer, which fetches the records of steps, the evidence of accusations, and settlements.
+        ledger: The record of the browsers' work.
+        report: Receives a `Notice` for each job that has ended, and for each browser that is found to have lied.
     """
 
     def __init__(self, client: ChainClient, host: Host, ledger: BrowserLedger, report: Listener) -> None:
@@ -58,18 +60,27 @@ class Payouts:
         self._followed = asyncio.Event()
 
     async def run(self) -> None:
-        """Work until canceled. Payments have their own loop, since a stranger can make any download time out."""
+        """Follow the gateway's jobs and send the due payments to browsers, until canceled.
+
+        Payments have a loop of their own, because a stranger can make any download time out, which would delay them.
+        """
         await race(self._follow_chain(), self._keep_paying())
 
     async def until_liar_is_traced(self) -> None:
-        """Wait until a conviction has been traced to a browser, which clears this machine. Each counts once."""
+        """Wait until a conviction of the gateway has been traced to a browser, and so not to this machine.
+
+        The gateway's trainer waits for this before it stakes again. Each conviction releases only one call.
+        """
         while not self._traced_jobs:
             self._followed.clear()
             await self._followed.wait()
         self._traced_jobs.pop()
 
     def owed(self) -> int:
-        """Return the wei in the wallet that belong to browsers, and must be neither staked nor spent. Blocking."""
+        """Return the wei in the gateway's wallet that belong to its browsers, and must not be staked or spent.
+
+        Blocking.
+        """
         client = self._client
         wages = 0
         # Read in the order in which money leaves, so that a job that closes meanwhile is not missed.
@@ -79,13 +90,20 @@ class Payouts:
         return wages + self._ledger.saved() + sum(payment.wei for payment in self._ledger.payments())
 
     def keep_inputs(self, job_id: int) -> StoredJob:
-        """Pin what tracing needs until a job is closed, which may be after its trainer has cleaned up. Blocking."""
+        """Pin a job's model and data until its browsers are paid, and return the job. Blocking.
+
+        Finding the browser behind a false step needs these files, possibly after the trainer has deleted its own copy.
+        """
         spec, terms = load_spec(self._client, self._host.ipfs, job_id, tag=_tag(job_id))
         pin_inputs(self._host.ipfs, spec, _tag(job_id))
         return StoredJob(job_id, spec, terms)
 
     def follow_jobs(self) -> None:
-        """Bring the payroll of every job up to date with the history. Blocking, and safe to repeat."""
+        """Bring each open job's payroll up to date with the chain. Blocking, and safe to repeat.
+
+        This counts newly certified work, traces any conviction of the gateway to a browser, and closes the jobs that
+        have ended.
+        """
         for job_id, payroll in self._ledger.payrolls().items():
             # Closing cannot be undone, so it waits until no reorganization can revive the job.
             ended = self._client.history.find(JobEnded, job_id=job_id, final=True)
@@ -96,7 +114,10 @@ class Payouts:
                 self._try(f"close job {job_id}", partial(self._close, job_id))
 
     def send_payments(self) -> None:
-        """Send what is due, unless the outbox has it from before a crash. Blocking, and safe to repeat."""
+        """Transfer the due payments to the browsers' addresses. Blocking.
+
+        It is safe to repeat, even after a crash, because each transfer is sent under an idempotency key.
+        """
 
         def transfer(payment: Payment) -> None:
             actions.transfer(self._client, payment.signer, payment.wei, f"browser-pay/{payment.id}")
@@ -149,7 +170,9 @@ class Payouts:
             self._ledger.certify(job_id, paid_samples)
 
     def _trace_conviction(self, job_id: int, payroll: JobPayroll) -> bool:
-        """Trace the accusation that has slashed the gateway, if any. Return False if that remains to be done.
+        """Find the browser behind the accusation that has slashed the gateway, if any.
+
+        Return False if that remains to be done.
 
         No other accusation is read: anybody can name a file that is forged, or that never arrives.
         """

@@ -1,9 +1,10 @@
-"""Find the browser whose false result made a step false.
+"""Find the browser whose false gradient has got the gateway convicted of a false training step.
 
-The ledger has the digest of each unchecked result, and of the inputs from which it should follow. An accusation's file
-has the state before the step. So the gateway computes its contribution again, this time alone, and compares.
+The ledger has the digest of each result that was not checked, and of the inputs from which it should follow. The
+evidence of the accusation has the model's state before the step. So the gateway computes its gradient again, this time
+alone, and compares the digests.
 
-A result is compared only with a computation on the very same inputs. No file can therefore frame a browser.
+A result is compared only with a computation on the very same inputs. Forged evidence therefore cannot frame a browser.
 """
 
 from collections.abc import Iterable
@@ -29,47 +30,55 @@ from hydra_node.runner.replay import sampler_after
 from hydra_node.runner.sandbox import JobSandbox
 
 EXTRA_SECONDS = 86_400.0
-"""CPU seconds that tracing may take beyond a trainer's limit for a micro-batch.
+"""The CPU seconds that recomputing a false step may take, beyond a trainer's usual limit for a micro-batch.
 
-Without them, a lie about a sample that is slower than counted could not be traced.
-
-
-Only a conviction is traced, so validators have already finished the same computation.
+Without them, a false result for a sample that is slower than estimated could not be traced. They are safe to grant,
+because only a conviction is traced, so validators have already finished the same computation.
 """
 
 
 def parameters_digest(parameters: Vector) -> bytes:
-    """Return the part of `inputs_digest` that all micro-batches of a gradient share."""
+    """Return the BLAKE3 hash of a model's trainable weights, which is an argument of `inputs_digest`."""
     return blake3(raw(parameters)).digest()
 
 
 def inputs_digest(parameters: bytes, batch: MicroBatch) -> bytes:
-    """Return a digest of all that a result depends on, given the `parameters_digest`."""
+    """Return a hash of all that a micro-batch's gradient depends on: the `parameters_digest`, and its tensors."""
     tensors = {name: tensor.tobytes() for name, tensor in batch.inputs.items()}
     return blake3(msgspec.msgpack.encode((parameters, batch.bucket, tensors), order="deterministic")).digest()
 
 
 def find_liars(model: Model, samples: Samples, results: Iterable[UncheckedResult]) -> set[str]:
-    """Recompute a contribution, and return the keys that signed another result for one of its micro-batches.
+    """Recompute the gateway's micro-batches of one step, and return the browsers that have signed a different result.
 
     Args:
-        model: Holds the parameters before the step.
-        samples: The gateway's local batch.
-        results: What browsers have signed in that step.
+        model: Holds the weights before the step.
+        samples: The gateway's samples in that step.
+        results: What browsers have signed for that step.
     """
     parameters = parameters_digest(model.parameters)
     true_digests = {
         inputs_digest(parameters, batch): result_digest(model.micro_gradient(batch))
         for batch in model.program.micro_batches(samples)
     }
+    # A result for other inputs, as from an earlier attempt at the step, proves nothing and counts as correct.
     return {each.signer for each in results if true_digests.get(each.inputs, each.digest) != each.digest}
 
 
 def trace(ipfs: IpfsClient, ledger: BrowserLedger, job: StoredJob, peer: str, cid: str) -> set[str]:
-    """Return the keys that lied to the gateway `peer` in the step that the file `cid` accuses. Blocking.
+    """Recompute the step for which the gateway was accused, and return the browsers that gave it a false result.
+
+    Blocking.
+
+    Args:
+        ipfs: Fetches the evidence and the job's files.
+        ledger: Has the results that browsers have signed.
+        job: The job.
+        peer: The gateway's peer ID.
+        cid: The CID of the accusation's evidence. If that evidence is invalid, no browser is named.
 
     Raises:
-        HydraError: The file is unavailable, or this machine cannot run the job at present.
+        HydraError: The evidence is unavailable, or this machine cannot run the job at present.
     """
     try:
         evidence = read_evidence(ipfs, cid, evidence_limit(job.spec))

@@ -1,6 +1,9 @@
-"""The part of a host's page that a public gateway lacks: the host knows its visitors, and acts for them.
+"""The part of a hosted network's page that a public gateway lacks: the host knows its visitors, and signs for them.
 
-Start at `book`, which lists the people. `access` finds out who has sent a request, and turns a class's link into a
-personal one. `routes` takes a person's uploads, which `relayer` signs and submits. `listening` lets people check one
-another's recordings. Decision 0226 gives the reasons.
+A browser's storage is easily lost, and phones are shared. So a *person* is identified by the secret in a personal link,
+and the host keeps the key of their account.
+
+Start at `store`, which lists the people. `access` finds out who has sent a request, and lets a newcomer join with a
+group's code. `routes` takes a person's uploads, which `relayer` signs and submits. `listening` lets people check one
+another's recordings.
 """

@@ -1,7 +1,8 @@
-"""Who may use a host's page, and how a newcomer becomes a person.
+"""Authenticate the requests to a hosted network's page, and let newcomers join it.
 
-The page sends a person's secret with each request, as `Authorization: Bearer SECRET`. A cookie would not do: several
-people may share a phone, and browsers send a cookie to every port of a machine, and on behalf of other sites.
+The page sends the secret of a person's link with each request, as `Authorization: Bearer SECRET`. A cookie would not
+do: several people may share a phone, and browsers send a cookie to every port of a machine, and on behalf of other
+sites.
 
 A page cannot set that header on a WebSocket, but only the subprotocol, which proxies write into their logs. So it first
 asks for a ticket, which stands for the secret in the opening of one socket, and nowhere else.
@@ -23,7 +24,10 @@ from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.web.server import read_json
 
 GUARDED = ("/data/", "/listening", "/compute/", "/people/")
-"""How the routes begin that need a person's link. The others serve only Hydra's code, or check a secret themselves."""
+"""The prefixes of the routes that need a person's secret.
+
+The others serve only Hydra's code, or check a secret themselves.
+"""
 INVALID_LINK = "This link does not work. Ask the organizer for your current one."
 REMOVED = "The organizer has removed you. You can still withdraw what you gave."
 NOT_CONFIRMED = "The organizer has to confirm you before you can compute."
@@ -35,7 +39,12 @@ _PERSON = web.RequestKey("person", Person)
 
 
 class GroupCode(NamedTuple):
-    """The number of the `invitation` that a class's link belongs to, and its `places` for people."""
+    """An open invitation with which a group, such as a school class, joins a host's page by scanning a QR code.
+
+    Attributes:
+        invitation: The invitation's number.
+        places: How many people it admits in total.
+    """
 
     invitation: int
     places: int
@@ -43,11 +52,11 @@ class GroupCode(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class HostedPeople:
-    """What makes a gateway a host's own page.
+    """What a hosted network gives to `run_gateway`, so that the page serves only its people, and signs for them.
 
     Attributes:
         book: The people who have joined.
-        find_code: Returns the invitation for the untrusted secret in a class's link, or None if none is open.
+        find_code: Returns the open invitation with the untrusted secret from a scanned link, or None if there is none.
         operator: The host's account in the contracts, whose signature lets a person contribute to any campaign.
     """
 
@@ -63,12 +72,15 @@ class _Application(msgspec.Struct):
 
 
 def person_of(request: web.Request) -> Person:
-    """Return the person who has sent a request to a `GUARDED` route, as the book had them when it arrived."""
+    """Return the authenticated person who has sent a request to a `GUARDED` route, as of its arrival."""
     return request[_PERSON]
 
 
 def confirmed_person_of(request: web.Request) -> Person:
-    """Like `person_of`, for a route through which people compute. Raises HTTPForbidden unless they are confirmed."""
+    """Return the authenticated person who has sent a request.
+
+    Raises HTTPForbidden unless the organizer has confirmed them.
+    """
     person = person_of(request)
     if person.state is not PersonState.CONFIRMED:
         raise web.HTTPForbidden(text=NOT_CONFIRMED)
@@ -76,9 +88,10 @@ def confirmed_person_of(request: web.Request) -> Person:
 
 
 def reload_person(book: PeopleStore, person: Person) -> Person:
-    """Return a person as the book has them now. Raises HTTPUnauthorized if their link has been replaced.
+    """Look a person up again, to get their current state. Raises HTTPUnauthorized if their link has been replaced.
 
-    The holder of a link can keep a request waiting until after a replacement or a removal.
+    Call this just before acting. The holder of a stolen link could keep a request waiting until after the organizer has
+    replaced the link, or has removed the person.
     """
     current = book.with_secret(person.secret)
     if current is None:
@@ -87,7 +100,10 @@ def reload_person(book: PeopleStore, person: Person) -> Person:
 
 
 class AccessApi:
-    """The routes under /people, and the check of every other request's link."""
+    """Authenticates each request to a host's page by the secret of a person's link, and serves the /people routes.
+
+    Through these routes, a newcomer joins with a group's code, and the page asks for its person's name and state.
+    """
 
     def __init__(self, people: HostedPeople) -> None:
         self._people = people
@@ -95,6 +111,7 @@ class AccessApi:
         self._tickets = TTLCache[str, str](MAX_TICKETS, TICKET_SECONDS)  # the secret for which each stands
 
     def routes(self) -> list[web.RouteDef]:
+        """Return the HTTP routes for joining, for a person's own profile, and for the ticket that opens a WebSocket."""
         return [
             web.post("/people", self._join),
             web.get("/people/me", self._describe),
@@ -102,9 +119,12 @@ class AccessApi:
         ]
 
     def identify(self, request: web.Request) -> str:
-        """Return a key for the link that a request shows, or "" if it shows no valid one.
+        """Authenticate a request, attach its person to it, and return a name for rate limits.
 
-        The key changes with the link, so that a thief's stalled requests do not count against the replacement.
+        Return "" if it is anonymous.
+
+        The name changes with the person's link, so that a thief's stalled requests do not count against a replacement
+        link.
         """
         secret = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ")
         if not secret and _route_of(request) == _SOCKET:
@@ -117,7 +137,10 @@ class AccessApi:
 
     @web.middleware
     async def guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Refuse a request that needs a link but has none, or that a removed person may not make."""
+        """Middleware that refuses a request to a `GUARDED` route without a valid link.
+
+        A removed person may only withdraw.
+        """
         route = _route_of(request)
         if route.startswith(GUARDED):
             if _PERSON not in request:

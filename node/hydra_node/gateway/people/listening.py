@@ -1,7 +1,7 @@
-"""Listening on a hosted network's page: confirmed people vote on others' clips, and learn which of theirs were dropped.
+"""Lets the confirmed people of a hosted network listen to one another's recordings, and vote on whether to keep each.
 
-The page keeps a ledger like a sponsor's, without storing any payload for it. `review.votes` has the rules, and
-`review.exchange` connects this ledger to the sponsor's.
+The page keeps the votes in a review store like a sponsor's, but stores no recordings for it. The sponsor's `review`
+package has the rules of voting, and passes the votes on to the sponsor's own store.
 """
 
 import asyncio
@@ -47,7 +47,16 @@ class _Request(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ListeningApi:
-    """The route /listening. Only the host's own page may offer it, since sponsors believe no other."""
+    """The HTTP route /listening, with which a person checks others' recordings, and sees their own dropped ones.
+
+    Only a host's own page may offer this route, since sponsors accept votes from no other gateway.
+
+    Args:
+        host: The page's peer, which fetches the recordings and answers the sponsors.
+        client: Chain client that follows the campaigns.
+        ledger: Stores the clips to check, and the votes.
+        book: The network's people.
+    """
 
     def __init__(self, host: Host, client: ChainClient, ledger: ReviewLedger, book: PeopleStore) -> None:
         self._book = book
@@ -60,7 +69,7 @@ class ListeningApi:
         return [web.post("/listening", self._respond)]
 
     async def run(self) -> None:
-        """Follow the campaigns that collect recordings, and answer their sponsors, until canceled."""
+        """Until canceled, keep the list of recordings to check up to date, and send the votes to sponsors."""
         await serve_votes(self._host, self._client.history, self._ledger)
         await intake.repeat_update(self._update, is_over=lambda: False)
 

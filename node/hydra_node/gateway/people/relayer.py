@@ -1,7 +1,7 @@
-"""Submissions of the people on a host's page, which the host signs for them and takes without any rationing.
+"""Submit the data of the people on a host's page, which the host signs for them and pays for without a budget.
 
-Nobody knows who will scan a class's code, or how much each will give, so no sponsor could invite them in advance.
-Instead, the host vouches for a person with each commitment, and the registry then extends the person's invitation by
+Nobody knows who will scan a group's code, or how much each will give, so no sponsor could invite them in advance.
+Instead, the host vouches for a person with each commitment, and the contract then extends the person's invitation by
 just those items.
 
 Accepting an upload asks nothing of the chain, which is the slowest part of a host. The commitment is signed only when
@@ -26,24 +26,34 @@ from hydra_node.protocol.campaigns.budget_queue import intake_of, invited_items,
 from hydra_node.roles.contributor.admission import commit_authorization, redemption_message, revoke_authorization
 
 LEAST_SHARE = 0.1
-"""The share of a campaign that one person may fill, however many people there are. Ten can then complete it."""
+"""The fraction of a campaign that one person may always fill, however many people have joined.
+
+Ten can then complete it.
+"""
 EQUAL_SHARES = 2
-"""How many equal shares of a campaign one person may fill in a smaller group."""
+"""In a small group, one person may give this many times what each would give if all shared a campaign equally."""
 
 
 def largest_share(wanted: int, people: int) -> int:
-    """Return the most of a campaign's `wanted` items or submissions that one of so many `people` may give.
+    """Return the most items, or submissions, that one person may give to a campaign that takes `wanted` in total.
 
-    A model needs many voices, and one person's junk must not leave the others without room.
+    The limit is twice an equal share among the network's `people`, but at least a tenth of the campaign. A model needs
+    many voices, and one person's junk must not leave the others without room.
     """
     return math.ceil(wanted * max(LEAST_SHARE, EQUAL_SHARES / max(1, people)))
 
 
 class PeopleRelayer(Relayer):
-    """Commits, reveals, serves and claims for a host's `people`, at the expense of the `client`'s wallet."""
+    """Submits the uploads of a hosted network's people to campaigns, signing with the keys that the host keeps.
+
+    Args:
+        host: The node that serves the data.
+        client: Chain client with the wallet that pays the bonds.
+        people: The people with their keys, and the host's account that vouches for them.
+    """
 
     CONCURRENCY = 8
-    """A hosted chain executes about so many in a second. More would only keep it busy with their polls."""
+    """How many transactions may wait for a block at once. A hosted chain executes about this many in a second."""
 
     def __init__(self, host: Host, client: ChainClient, people: HostedPeople) -> None:
         super().__init__(host, client)
@@ -53,7 +63,10 @@ class PeopleRelayer(Relayer):
         self._given_submissions = Counter[tuple[int, str]]()  # by campaign and account
 
     def room(self, campaign: int, account: str) -> int:
-        """Return how many more items a person may give to a campaign. Withdrawn items still count."""
+        """Return how many more items the person with this account may give to a campaign.
+
+        Withdrawn items still count.
+        """
         history, terms = self._history, self._terms(campaign)
         given, taken = self._given_items[campaign], intake_of(history, campaign)
         if max(taken.submissions, self._stored_submissions[campaign]) >= terms.max_submissions:
@@ -69,7 +82,10 @@ class PeopleRelayer(Relayer):
         return max(0, min(own_room, wanted - promised, terms.max_total_items - taken.items))
 
     def submit(self, campaign: int, found: Sequence[items.Item], person: Person) -> RelayedSubmission:
-        """Store a person's items durably, which commits the host to submit them. Blocking, and safe to repeat.
+        """Validate a person's items, store them on disk, and queue their submission to a campaign. Blocking.
+
+        If the same items were accepted before, this returns that earlier submission, so a phone can safely repeat an
+        upload.
 
         Raises:
             HydraError: The campaign has closed, has no room for the items, or asks for other ones.
@@ -87,7 +103,11 @@ class PeopleRelayer(Relayer):
         return new
 
     def withdraw(self, campaign: int, commitment: bytes, person: Person) -> None:
-        """Revoke one of a person's submissions, and return once that is mined. Raises HydraError."""
+        """Withdraw one of a person's submissions on the chain, signing for them, and wait until that is mined.
+
+        Raises:
+            HydraError: The person has made no such submission through this page, or the contract has refused.
+        """
         authorization = revoke_authorization(self.client, campaign, commitment)
         self.revoke(campaign, person.account, commitment, Wallet.from_key(person.key).sign_typed_data(authorization))
 
@@ -103,5 +123,7 @@ class PeopleRelayer(Relayer):
         person = self._people.book.with_account(submission.account)
         if person is None:
             raise RelayRefusedError("the host no longer knows this person")
+        # The message includes the account's current nonce, so it can be signed only when the person's earlier uploads
+        # are mined.
         authorization = commit_authorization(self.client, submission.campaign, person.account, submission.lot)
         return Wallet.from_key(person.key).sign_typed_data(authorization)

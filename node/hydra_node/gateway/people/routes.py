@@ -1,4 +1,4 @@
-"""The routes under /data/ of a host's page. They act for the person whose link a request shows.
+"""The HTTP routes under /data/ of a hosted network's page. They act for the person whose link a request shows.
 
 A whole class may tap Submit at once, behind one router. So an upload is written to the disk as it arrives, and waits
 there for a worker: overload then costs time, but no memory, and nothing is refused or expires. Each person has one
@@ -33,7 +33,13 @@ class _WithdrawalQuery(msgspec.Struct):
 
 
 class PeopleDataApi(CampaignApi):
-    """Takes the uploads of the people in a `book`, and keeps those that wait in the folder `scratch`."""
+    """The HTTP routes through which the people of a hosted network upload and withdraw data. The host signs for them.
+
+    Args:
+        relayer: Submits the uploads to their campaigns.
+        book: The network's people.
+        scratch: The folder for the temporary files of uploads that wait for a worker.
+    """
 
     def __init__(self, relayer: PeopleRelayer, book: PeopleStore, scratch: Path) -> None:
         super().__init__(relayer)

@@ -1,4 +1,4 @@
-"""The people who use a host's page, in an SQLite file that the page and the organizer's commands share.
+"""The people who use a hosted network's page, in an SQLite file that the page and the organizer's commands share.
 
 A person is identified by the secret in a link, and not by anything that a browser stores. The host keeps the key of the
 person's account, which never leaves the host. Replacing the secret therefore takes everything from the old link, while
@@ -37,7 +37,11 @@ _SELECT = "SELECT number, name, state, invitation, account, key, secret FROM peo
 
 
 class PersonState(StrEnum):
-    """What a person may do. Anybody can scan a class's code twice, so only a confirmed person votes and trains."""
+    """What a person may do on a host's page.
+
+    A newcomer may only give data, because anybody can scan a group's code twice. Once the organizer has confirmed them,
+    they may also check others' recordings and compute. A removed person may only withdraw what they gave.
+    """
 
     UNCONFIRMED = auto()  # may give data
     CONFIRMED = auto()
@@ -46,7 +50,7 @@ class PersonState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """Somebody who has joined a host's page.
+    """Somebody who has joined a hosted network through its web page, typically on a phone.
 
     Attributes:
         number: Counts the people from 1, in the order in which they have joined.
@@ -54,7 +58,7 @@ class Person:
         state: What the person may do.
         invitation: The number of the invitation with which the person has joined.
         account: The checksummed address under which the person's data is submitted and paid.
-        key: The private key of that account.
+        key: The private key of that account, which only the host has.
         secret: The part of the person's link that proves who they are.
     """
 
@@ -67,12 +71,18 @@ class Person:
     secret: str = field(repr=False)
 
     def link(self, page_url: str) -> str:
-        """Return the person's link to the page. Browsers do not send a fragment, so no log of URLs holds the secret."""
+        """Return the secret URL that opens the page at `page_url` as this person, in any browser.
+
+        The secret is in the fragment, which browsers do not send, so it appears in no server's log.
+        """
         return f"{page_url.rstrip('/')}/#person={self.secret}"
 
 
 class PeopleStore:
-    """The people of one hosted network. Any thread may call the methods, and a change is durable when it returns."""
+    """The database of the people who have joined one hosted network's page, with their names, secrets and keys.
+
+    Create it with `opened`. Any thread may call the methods, and a change is on disk when its method returns.
+    """
 
     def __init__(self, reader: sqlite3.Connection, writer: sqlite3.Connection) -> None:
         # With a connection of its own, a read never waits for a write to reach the disk. Every request makes one.
@@ -84,7 +94,10 @@ class PeopleStore:
     @classmethod
     @contextlib.contextmanager
     def opened(cls, file: Path) -> Iterator[Self]:
-        """Open or create a book for the duration of the context. Raises HydraError if the file is damaged."""
+        """Open or create the database of people for the duration of the context.
+
+        Raises HydraError if the file is damaged.
+        """
         with contextlib.ExitStack() as stack:
             try:
                 file.touch(mode=0o600)
@@ -114,16 +127,23 @@ class PeopleStore:
         return next(iter(self._find("WHERE account = ?", account)), None)
 
     def named(self, name: str) -> Person:
-        """Return the person with this name, or with this number, which is easier to type. Raises HydraError."""
+        """Find a person by their name, in any case of letters, or by their number.
+
+        Raises HydraError if there is none.
+        """
         found = self._find("WHERE folded_name = ?1 OR CAST(number AS TEXT) = ?1", fold_name(name))
         if not found:
             raise HydraError(f"there is no person {name[:80]!r}", remedy="see: hydra-node people list")
         return found[0]
 
     def join(self, name: str, invitation: int, places: int) -> Person:
-        """Add a person, who has consented, through an invitation that admits `places` people in all.
+        """Add a newcomer who has given consent, as an unconfirmed person with a new account and a new secret link.
 
-        A removed person keeps the place. Otherwise, they could come back at once under a new name.
+        Args:
+            name: The name that the newcomer has typed.
+            invitation: The number of the invitation whose code they have scanned.
+            places: How many people that invitation admits in total. A removed person still counts, or they could come
+                back at once under a new name.
 
         Raises:
             HydraError: The invitation is full, or the name is taken or unusable. The message is for the newcomer.
@@ -145,12 +165,15 @@ class PeopleStore:
         return self.named(name)
 
     def set_state(self, people: Iterable[Person], state: PersonState) -> None:
-        """Confirm or remove people, all in one step."""
+        """Give these people a new state, such as confirmed or removed, in one transaction."""
         with self._changing() as db:
             db.executemany("UPDATE people SET state = ? WHERE number = ?", [(state, each.number) for each in people])
 
     def replace_link(self, person: Person) -> Person:
-        """Give a person a new secret, and return the person with it. The old secret no longer identifies anybody."""
+        """Give a person a new secret link, and return the person with it.
+
+        The old link stops working, and the account stays.
+        """
         secret = _new_secret()
         with self._changing() as db:
             row = (secret, _hash(secret), person.number)
@@ -185,7 +208,7 @@ def _clean_name(typed: str) -> str:
 
 
 def fold_name(name: str) -> str:
-    """Return the form in which names are compared, so that neither case nor an invisible character tells two apart."""
+    """Normalize a person's name for comparison, so that case and invisible characters make no difference."""
     visible = re.sub(f"[{_JOINERS}{_BLANKS}]", "", name)
     return " ".join(unicodedata.normalize("NFKC", visible).casefold().split())
 
