@@ -1,4 +1,4 @@
-"""An organizer trains on a folder of photos with their own computer, stops the job at once, and still gets a model."""
+"""An organizer trains on a folder of photos, stops the job after its first step, and still gets a model."""
 
 import contextlib
 import re
@@ -50,7 +50,7 @@ def test_a_job_that_is_stopped_before_its_first_checkpoint_gives_a_model(tmp_pat
         organizer.press("Make a plan")
         organizer.press("Train on this computer")
         organizer.press("Start the overnight job")
-        organizer.sees("#job-title .tag", re.compile("^training"))
+        organizer.sees("#job-summary", re.compile(r"%[1-9]\d* of \d+ steps"))
         organizer.press("Stop training")
         organizer.sees("#job-title", "stopped")
         organizer.check_view("stopped-early")

@@ -10,7 +10,7 @@ import { besideOthers, modelPanel, showTryBox } from "./results.js";
 import { button } from "./tasks.js";
 import { assessment, curves, tiles } from "./training.js";
 
-const NOTHING_SAVED = "No model has been saved yet. None is ready before the last checks end, in five minutes or more.";
+const NOTHING_TRAINED = "No step has been finished yet, so you will probably get no model.";
 
 const part = (name, data, render) => update(`job-${name}`, data, render);
 
@@ -43,7 +43,7 @@ function trainingJob(page, tasks, group) {
   const stage = progress.certified === 0 ? "waiting" : "training";
   at("job-page").dataset.stage = isTraining ? stage : "trained";
   const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
-  const question = `Stop training? ${hasCheckpoint ? "You keep the best model so far." : NOTHING_SAVED}`;
+  const question = `Stop training? ${progress.certified > 0 ? "You keep the best model so far." : NOTHING_TRAINED}`;
   const stop = () => button("stop", "Stop training", () => command("cancel", { number }), { question, kind: "plain" });
   part("actions", [isTraining, question], () => isHosted() && isTraining && buttonBar(stop()));
   part(
@@ -56,7 +56,8 @@ function trainingJob(page, tasks, group) {
     page.outcome && outcome(page.outcome, "Results by group"),
   ]);
   showTryBox(number, tasks);
-  part("model", [hasCheckpoint, page.model, model], () => (hasCheckpoint || model?.error) && modelPanel(page, model));
+  const showsModel = hasCheckpoint || (model && model.state !== "waiting");
+  part("model", [showsModel, page.model, model], () => showsModel && modelPanel(page, model));
   part("others", [page.scored_jobs, comparison], () => besideOthers(number, page.scored_jobs, comparison));
   part("curves", page.curves, () => curves(page));
   // A hosted network learns who has computed how much only from the first audit.

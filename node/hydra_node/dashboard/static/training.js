@@ -43,7 +43,8 @@ function timeTile({ progress, ended, is_canceled: isCanceled, ended_at: endedAt,
   const isComplete = progress.certified === progress.steps;
   if (ended) return timeLeft(isComplete ? "Done" : "Ended", !isHosted() && when(endedAt));
   if (isComplete) return timeLeft("Trained", isHosted() ? "the last checks follow" : "pay and refund follow");
-  if (isCanceled) return timeLeft("Stopped", "the last checks take five minutes or more");
+  if (isCanceled && progress.certified === 0) return timeLeft("Stopped", "no step was finished, so there is no model");
+  if (isCanceled) return timeLeft("Stopped", "the best model so far appears below once it is tested");
   if (progress.stalled_at) return timeLeft("Stalled", "since ", when(progress.stalled_at));
   if (progress.end_at) return timeLeft(until(progress.end_at), "until ", when(progress.end_at));
   return timeLeft("–", isHosted() ? "known after the first steps" : ["deadline ", when(deadline)]);
