@@ -6,30 +6,30 @@ const MINUTE = 60;
 const HOUR = 3600;
 
 /** Format the local time that is `seconds` from now. */
-export function moment(seconds) {
+export function formatTime(seconds) {
   return new Date(Date.now() + 1000 * seconds).toLocaleString(language, { dateStyle: "medium", timeStyle: "short" });
 }
 
 /** Format a waiting time, rounded up: "40 min", "13 h" or "7 days". */
-export function wait(seconds) {
+export function formatWait(seconds) {
   if (seconds > 72 * HOUR) return t("{days} days", { days: Math.ceil(seconds / (24 * HOUR)) });
   if (seconds > 3 * HOUR) return t("{hours} h", { hours: Math.ceil(seconds / HOUR) });
   return t("{minutes} min", { minutes: Math.max(1, Math.ceil(seconds / MINUTE)) });
 }
 
 /** Format wei, the token's smallest unit, to four significant digits. */
-export function tokens(wei, { symbol, decimals }) {
+export function formatTokens(wei, { symbol, decimals }) {
   const value = Number(wei) / 10 ** decimals;
   return `${value.toLocaleString(language, { maximumSignificantDigits: 4 })} ${symbol}`;
 }
 
-export function size(bytes) {
+export function formatBytes(bytes) {
   const rounded = (value) => value.toLocaleString(language, { maximumFractionDigits: 1 });
   if (bytes < 1e6) return t("{size} kB", { size: Math.ceil(bytes / 1e3) });
   if (bytes < 1e9) return t("{size} MB", { size: rounded(bytes / 1e6) });
   return t("{size} GB", { size: rounded(bytes / 1e9) });
 }
 
-export function sampleCount(count) {
+export function formatSamples(count) {
   return count === 1 ? t("1 sample") : t("{count} samples", { count: count.toLocaleString(language) });
 }

@@ -1,7 +1,7 @@
 // The job on offer, whether this device can take it, and what the device has earned.
 
 import { showFacts, showText } from "../dom.js";
-import { sampleCount, size, tokens } from "../format.js";
+import { formatBytes, formatSamples, formatTokens } from "../format.js";
 import { currentPerson } from "../person.js";
 import { t } from "../words.js";
 
@@ -23,7 +23,7 @@ export function obstacle(offer) {
   const needed = offer.summary.memory_bytes;
   const available = availableMemory();
   if (needed <= available) return "";
-  const amounts = { needed: size(needed), available: size(available) };
+  const amounts = { needed: formatBytes(needed), available: formatBytes(available) };
   return t(
     "This job is too large for this device: it needs about {needed} of memory, and {available} are available.",
     amounts,
@@ -36,9 +36,13 @@ function availableMemory() {
 }
 
 function describe({ title, model, summary, wei_per_thousand: wei, currency, commission }) {
-  const exchanged = size(BYTES_PER_PARAMETER * summary.parameters);
-  const traffic = { download: size(summary.download_bytes), exchanged, samples: sampleCount(summary.micro_batch) };
-  const pay = { amount: tokens(wei, currency), samples: sampleCount(1000), percent: commission / 100 };
+  const exchanged = formatBytes(BYTES_PER_PARAMETER * summary.parameters);
+  const traffic = {
+    download: formatBytes(summary.download_bytes),
+    exchanged,
+    samples: formatSamples(summary.micro_batch),
+  };
+  const pay = { amount: formatTokens(wei, currency), samples: formatSamples(1000), percent: commission / 100 };
   return {
     [t("Job")]: title,
     [t("Model")]: model,
@@ -50,7 +54,7 @@ function describe({ title, model, summary, wei_per_thousand: wei, currency, comm
 /** Show an answer of /compute/accounts: what this device has earned, and where that money is. */
 export function showAccount(account) {
   // On a host's page, the samples are the record of what a person has given, and there is no money to follow.
-  const credit = t("You are credited with {samples}.", { samples: sampleCount(account.samples) });
+  const credit = t("You are credited with {samples}.", { samples: formatSamples(account.samples) });
   showText("compute-credited", currentPerson() && account.samples > 0 ? credit : "");
 
   const pending = BigInt(account.pending_wei);
@@ -59,9 +63,9 @@ export function showAccount(account) {
   const sending = BigInt(account.sending_wei);
   const paid = BigInt(account.paid_wei);
   const unpaid = pending + certified + saved + sending;
-  const amount = (wei) => wei > 0n && tokens(wei, account.currency);
+  const amount = (wei) => wei > 0n && formatTokens(wei, account.currency);
   showFacts("compute-money", {
-    [t("Accepted work")]: account.samples > 0 && sampleCount(account.samples),
+    [t("Accepted work")]: account.samples > 0 && formatSamples(account.samples),
     [t("Earned")]: amount(unpaid + paid),
     [t("Awaiting validators")]: amount(pending),
     [t("Due when the job ends")]: amount(certified),

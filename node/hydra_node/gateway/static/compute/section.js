@@ -1,7 +1,7 @@
 // The compute section. Whenever anything changes, `#update` decides anew whether this device should work.
 
 import { at, field, showText } from "../dom.js";
-import { moment, sampleCount, size } from "../format.js";
+import { formatBytes, formatSamples, formatTime } from "../format.js";
 import { currentPerson } from "../person.js";
 import { getJson } from "../request.js";
 import * as traffic from "../traffic.js";
@@ -136,7 +136,7 @@ export class ComputeSection {
     if (this.#battery && !this.#battery.charging) return t("Paused on battery. Plug in the charger to go on.");
     if (!traffic.isAtLimit()) return "";
     const seconds = (traffic.usage().until - Date.now()) / 1000;
-    return t("Paused at your data limit until {time}. Raise the limit to go on.", { time: moment(seconds) });
+    return t("Paused at your data limit until {time}. Raise the limit to go on.", { time: formatTime(seconds) });
   }
 
   /** Return why the gateway would give this key no work, or "". */
@@ -176,9 +176,9 @@ export class ComputeSection {
     at("compute-progress").setAttribute("value", String(this.#job?.progress ?? 0));
     showText("compute-button", isStarted() ? t("Stop computing") : t("Start computing"));
     showText("compute-status", this.#status());
-    showText("compute-usage", t("{size} used.", { size: size(traffic.usage().bytes) }));
+    showText("compute-usage", t("{size} used.", { size: formatBytes(traffic.usage().bytes) }));
     const samples = computedSamples();
-    const totals = t("{samples} computed in this tab.", { samples: sampleCount(samples) });
+    const totals = t("{samples} computed in this tab.", { samples: formatSamples(samples) });
     showText("compute-totals", samples > 0 ? totals : "");
   }
 }

@@ -1,7 +1,7 @@
 // What a visitor reads before it gives anything: what the campaign wants, what it pays, and what becomes of the data.
 
 import { at, field, h, showFacts, showProgress, showText } from "../dom.js";
-import { tokens, wait } from "../format.js";
+import { formatTokens, formatWait } from "../format.js";
 import { getJson } from "../request.js";
 import { language, t } from "../words.js";
 import { canCollect } from "./fields.js";
@@ -47,8 +47,8 @@ function task(campaign) {
 /** Show what changes: the progress and the time left. */
 export function showNews(campaign, currency) {
   const { price_wei: price, items_submitted: count, items_wanted: total } = campaign;
-  const pay = t("{amount} for each item that is accepted in full.", { amount: tokens(price, currency) });
-  const times = { closing: wait(campaign.seconds), paying: wait(campaign.pay_seconds) };
+  const pay = t("{amount} for each item that is accepted in full.", { amount: formatTokens(price, currency) });
+  const times = { closing: formatWait(campaign.seconds), paying: formatWait(campaign.pay_seconds) };
   const schedule = t("Closes in {closing}, pays in about {paying}.", times);
   at("offer").replaceChildren(h("strong", { class: "good" }, pay), " ", schedule);
   showText("closing", t("Closes in {closing}.", times));

@@ -1,7 +1,7 @@
 // The list of the visitor's submissions, with their progress, verdicts and pay.
 
 import { askVisitor, at, h, reporting } from "../dom.js";
-import { moment, tokens, wait } from "../format.js";
+import { formatTime, formatTokens, formatWait } from "../format.js";
 import { currentAccount } from "../person.js";
 import { getJson, post } from "../request.js";
 import { isHosted } from "../site.js";
@@ -152,7 +152,7 @@ function article(form, record) {
     "article",
     {},
     h("h3", {}, h("bdi", {}, record.title ?? t("Campaign {number}", { number: record.campaign }))),
-    h("p", { class: "quiet" }, t("{time}. Items: {count}", { time: moment(time - Date.now() / 1000), count })),
+    h("p", { class: "quiet" }, t("{time}. Items: {count}", { time: formatTime(time - Date.now() / 1000), count })),
     h("p", {}, summary(record)),
     isLost(record) && h("button", { type: "button", click: retry }, t("Try again with these items")),
     h("ul", { class: "items" }, entries),
@@ -175,14 +175,14 @@ function summary({ account, items, status, isWithdrawn }) {
   }
   if (isHosted && ["committed", "revealed", "unscored"].includes(stage)) return t("The organizer has it.");
   if (isHosted || !(STEPS.includes(stage) && seconds)) return STAGES[stage];
-  return `${STAGES[stage]} ${t("Results and pay in about {time}.", { time: wait(seconds) })}`;
+  return `${STAGES[stage]} ${t("Results and pay in about {time}.", { time: formatWait(seconds) })}`;
 }
 
 function pay({ amount_wei: wei, currency, paid, error }, address) {
   if (isHosted) return "";
   if (error) return t("The pay could not be sent: {reason}", { reason: translateMessage(error) });
   if (!BigInt(wei)) return t("Nothing is paid.");
-  const transfer = { amount: tokens(wei, currency), address };
+  const transfer = { amount: formatTokens(wei, currency), address };
   return paid ? t("{amount} paid to {address}.", transfer) : t("{amount} is being sent to {address}.", transfer);
 }
 
