@@ -20,6 +20,7 @@ from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
+from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
@@ -206,7 +207,7 @@ class Payloads:
     async def _keep_invalid(self, blocks: Sequence[Cid]) -> None:
         # Raw links keep the same blocks without following their children, which may be missing or undecodable.
         ipfs = self._host.ipfs
-        links = [Cid(Multicodec.RAW, block.digest) for block in blocks]
+        links: dag.Node = [Cid(Multicodec.RAW, block.digest) for block in blocks]
         proof = await asyncio.to_thread(ipfs.put_node, links, pin=False)
         await asyncio.to_thread(ipfs.put_node, tags.node(fault_tag(self.scoring.job_id), proof))
         self._announced.append(blocks[0])
