@@ -161,6 +161,7 @@ class Dashboard(WebServer):
 
     async def _download(self, request: web.Request) -> web.StreamResponse:
         shown = request.match_info["ticket"].encode(errors="replace")
+        # In constant time, or the speed of refusals would reveal the ticket byte by byte.
         is_valid = hmac.compare_digest(shown, self._ticket(request.match_info["task"]).encode())
         path = self._named_task(request).archive() if is_valid else None
         if path is None:

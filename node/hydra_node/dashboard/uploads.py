@@ -46,9 +46,11 @@ async def receive(form: MultipartReader, size: int, folder: Path) -> int:
 
 async def _save(part: BodyPartReader, folder: Path, name: str) -> None:
     path = (folder / name).resolve()
+    # The sender chooses the name, which may be absolute or contain "..".
     if folder not in path.parents:
         raise ValueError("its name leads out of its folder")
     path.parent.mkdir(parents=True, exist_ok=True)
+    # Two names can be the same file on a disk that ignores case. The second must fail, and not replace the first.
     with path.open("xb") as file:
         while chunk := await part.read_chunk(_CHUNK_BYTES):
             file.write(chunk)

@@ -86,6 +86,7 @@ class Gateway(WebServer):
         """
         files = {f"/static/{name}": each for name, each in self._files.items() if name.endswith(_OFFLINE_SUFFIXES)}
         contents = files | {"/": self._files["index.html"]} | self._scripts
+        # The headers count too, because a browser caches them together with the files.
         digest = hashlib.sha256(msgspec.json.encode([contents, HEADERS], order="sorted")).hexdigest()
         shell = msgspec.json.encode({"version": f"hydra-shell-{digest}", "paths": sorted(contents)})
         return b'self.shell = %b; importScripts("/static/offline.js");' % shell

@@ -371,6 +371,8 @@ class WebServer:
         content = self._files.get(name)
         if content is None:
             raise web.HTTPNotFound(text="Page not found.")
+        # The types are fixed here. Python's `mimetypes` reads the registry on Windows, which can call a script
+        # text/plain.
         headers = {"Content-Type": _TYPES[Path(name).suffix], "ETag": f'"{zlib.crc32(content):x}"'}
         if request.headers.get(hdrs.IF_NONE_MATCH) == headers["ETag"]:
             raise web.HTTPNotModified(headers=headers)

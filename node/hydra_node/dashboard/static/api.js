@@ -3,7 +3,7 @@
 const KEY_NAME = "key";
 let keyOfLink;
 
-/** Take the key of a link out of the address bar, and go to the first page. */
+/** Move the dashboard's secret key from the link in the address bar into memory, and go to the overview. */
 export function takeKey() {
   const key = /^#key=([\w-]+)$/.exec(location.hash)?.[1];
   if (!key) return;
@@ -14,7 +14,9 @@ export function takeKey() {
 /** The server cannot be reached, or no longer knows this page's key. Only a new link helps. */
 export class DisconnectedError extends Error {}
 
-/** Return the server's JSON. Any error other than an abort has a message for the user. */
+/**
+ * Send a request with the secret key, and return its JSON. Any error other than an abort has a message for the user.
+ */
 export async function request(path, options = {}) {
   const headers = { Authorization: `Bearer ${keyOfLink ?? localStorage.getItem(KEY_NAME) ?? ""}` };
   const response = await fetch(path, { headers, ...options }).catch((error) => {

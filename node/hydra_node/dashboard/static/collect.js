@@ -15,6 +15,7 @@ form.addEventListener("input", () => at("go-on")?.remove()); // it would start w
 form.addEventListener("change", () => showFieldsets(form, form.elements.kind.value));
 showFieldsets(form, form.elements.kind.value);
 
+/** Draw the Collect page. When the campaign from its form has opened, go to that campaign's page. */
 export function collect({ page, tasks }) {
   const task = tasks.collect;
   if (isAwaitingCampaign && task?.state === "done") {
@@ -28,6 +29,7 @@ export function collect({ page, tasks }) {
   showFormTask(form, "collect", task);
 }
 
+/** Create the key figures of a campaign on a hosted network: the items received and kept, and the number of people. */
 export function campaignTiles({ items, items_wanted: wanted, contributions }) {
   const people = contributions?.people ?? [];
   const sum = (name) => people.reduce((total, each) => total + each[name], 0);

@@ -71,9 +71,11 @@ export const bdi = (text) => h("bdi", {}, text);
 /** Create a section that opens on a click. With an `id`, it stays open when `show` draws it again. */
 export const disclosure = (id, title, ...body) => h("details", { id }, h("summary", {}, title), body);
 
+/** Create a paragraph in muted text, for an explanation or for an empty list. */
 export const hint = (text) => h("p", { class: "quiet" }, text);
+/** Create a boxed section with a heading. */
 export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2", {}, title), body);
 
-/** Create a key figure for a `tileList`. */
+/** Create a key figure for a `tileList`: its name, its value in large type, and a note below that. */
 export const tile = (name, value, note) =>
   h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));

@@ -49,9 +49,12 @@ export function amount(wei) {
   return h("span", { title: `${exact} ${symbol}` }, `${text} ${symbol}`);
 }
 
+/** Format a whole number with the locale's separators. */
 export const count = (number) => number.toLocaleString();
+/** Format a number to three significant digits, and a large one in compact form, such as "120K". */
 export const short = (value) =>
   value.toLocaleString(undefined, { maximumSignificantDigits: 3, notation: value >= 1e5 ? "compact" : "standard" });
+/** Format a fraction from 0 to 1 as a percentage. */
 export const percent = (share) => `${short(100 * share)}%`;
 
 /** Format a byte count, such as "1.2 MB". */
@@ -107,6 +110,9 @@ export const hours = (seconds) => (seconds < 3600 ? duration(seconds) : `${count
 /** Show an account's name. On a public chain, its address is the tooltip. */
 export const account = (name, address) => h("bdi", { title: !isHosted() && address }, name);
 
+/**
+ * Return what to call a job or campaign by its ID, such as "Job 3". On a hosted network, a campaign is a collection.
+ */
 export function named({ kind, number }) {
   if (kind !== "campaign") return `Job ${number}`;
   return isHosted() ? `Collection ${number}` : `Campaign ${number}`;
@@ -115,7 +121,7 @@ export function named({ kind, number }) {
 const phaseTag = (job, label, end) =>
   h("span", { class: "tag", "data-phase": job.phase }, label, end ? [", ", until(end), " left"] : "");
 
-/** Show a job's status, and how long it lasts if that is known. */
+/** Create the tag that shows a job's or campaign's status, with the time left if that is known. */
 export function phase(job) {
   if (!isHosted()) return phaseTag(job, job.phase, job.until);
   const wasStopped = job.is_canceled && job.kind === "training" && job.phase === "settled";

@@ -24,6 +24,7 @@ export function clear() {
   show("job-title", "Loading …");
 }
 
+/** Draw the page of a training job or a campaign. */
 export function job({ page, tasks, group }) {
   if (!page) return show("job-title", "No such job");
   const title = page.title ?? named(page);

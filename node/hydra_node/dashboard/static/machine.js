@@ -47,6 +47,7 @@ function details({ limits, disk_limit: diskLimit, messages }) {
   );
 }
 
+/** Draw the page "This computer". */
 export function machine({ page, tasks }) {
   const never = { state: "stopped", detail: "this machine has not trained yet" };
   const isRunning = page.trainers.some((trainer) => trainer.state !== "stopped");

@@ -1,4 +1,5 @@
-// Single-page app: the URL fragment selects a page. Its data is fetched every second, except in a review.
+// The dashboard's entry point. It is a single-page app, in which the URL's fragment selects a page. That page's data is
+// fetched every second and drawn again, except in the review of a campaign.
 
 import { DisconnectedError, request, takeKey } from "./api.js";
 import { collect } from "./collect.js";

@@ -1,4 +1,4 @@
-// A model's results on the sponsor's test set: by class and group, and against another model.
+// Shows a model's scores on test data: overall, by class and group, and in comparison with another model.
 
 import { bdi, h, hint, panel, tile, tileList } from "./dom.js";
 import { capitalized, count, short } from "./format.js";
@@ -9,7 +9,9 @@ const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1, roundi
 const PERCENTAGES = ["accuracy", "character error"];
 
 const points = (share) => (100 * share).toLocaleString(undefined, ONE_DECIMAL);
+/** Format a score in this metric. Accuracy and character error are percentages. */
 export const figure = (metric, value) => (PERCENTAGES.includes(metric) ? `${points(value)}%` : short(value));
+/** Format a score's confidence interval, such as "81.0% to 87.5%". */
 export const interval = (metric, { low, high }) =>
   low === null ? "no interval" : `${figure(metric, low)} to ${figure(metric, high)}`;
 
@@ -47,6 +49,7 @@ function tiles({ metric, model, overall, worst, reference, verdicts, sections })
   ];
 }
 
+/** Create the element that shows the difference between two models' scores, and the statistical verdict on it. */
 export function change(metric, { difference, verdict }) {
   const size = PERCENTAGES.includes(metric) ? `${points(Math.abs(difference))} points` : short(Math.abs(difference));
   const sign = difference < 0 ? "−" : "+";

@@ -32,6 +32,7 @@ function validation(job) {
   return [h("strong", {}, value), ` ${name}`, note(step), baseline && note(baseline)];
 }
 
+/** Create the table of training jobs, each with its status, progress and validation score. */
 export function jobList(jobs) {
   const columns = [
     ["Job", (job) => title(job, `by ${job.sponsor.name}`)],
@@ -43,6 +44,7 @@ export function jobList(jobs) {
   return h("div", { class: "panel listing" }, table("Training jobs", columns, jobs));
 }
 
+/** Create the table of campaigns, each with its status and the items that it has received. */
 export function campaignList(campaigns) {
   const columns = [
     [isHosted() ? "Collection" : "Campaign", (each) => title(each, `by ${each.sponsor.name}`)],
@@ -60,6 +62,7 @@ function nextStep({ jobs, campaigns, scored_jobs: scored }) {
   return campaigns.length > 0 ? "step-people" : "step-collect";
 }
 
+/** Draw the Overview page. */
 export function overview({ page, group }) {
   const section = (heading, rows, list, command) => {
     const none = hint(["None yet. To create one, see ", h("code", {}, `hydra-node ${command} create --help`)]);

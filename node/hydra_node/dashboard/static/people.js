@@ -73,7 +73,7 @@ export function invitationPanel(invitation, title, advice) {
   );
 }
 
-/** Create the call to confirm those who have joined, or nothing if nobody waits. */
+/** Create the panel that asks the organizer to confirm newcomers. Return null if nobody waits for that. */
 export function waitingPeople(people) {
   const names = people.filter((each) => each.state === "unconfirmed").map((each) => each.name);
   if (names.length === 0) return null;
@@ -171,6 +171,7 @@ at("invite").addEventListener("submit", (event) => {
   command("invite", { number: at("invite-places").value }).catch((error) => alert(error.message));
 });
 
+/** Draw the People page, which only the owner of a hosted network sees. */
 export function people({ group, tasks }) {
   if (!group?.is_owner) return;
   const { invitations, people: everybody, members, computers, advice, own_trainer: ownTrainer } = group;

@@ -48,8 +48,10 @@ function axes(format) {
 }
 
 /**
- * Create a figure with a table view. Each line has a `name`, a `color` number and [step, value] `points`.
- * One that `isLevel` is a constant to compare with. The vertical axis ends at `most` at the latest.
+ * Create a chart of values over a job's steps, with the same values as a table. Return null if there are no points.
+ *
+ * Each line has a `name`, a `color` number and [step, value] `points`. One with `isLevel` is a constant to compare
+ * with, and is dashed. `most` is an upper limit for the vertical axis.
  */
 export function linePlot({ id, title, lines: all, steps, format, most = Number.POSITIVE_INFINITY }) {
   const lines = all.filter((line) => line.points.length);

@@ -1,4 +1,5 @@
-// What a job has produced: the Results page, and on a job's page the download, the box to try it, and comparisons.
+// What a training job has produced: the Results page and, on a job's own page, the model's download, a box in which to
+// try the model, and comparisons with other jobs.
 
 import { startTask } from "./api.js";
 import { at, bdi, buttonBar, h, hint, panel, paragraph, show, table, update } from "./dom.js";
@@ -36,6 +37,7 @@ function scoreTable(jobs, ...columns) {
   ];
 }
 
+/** Draw the Results page, which lists the scores of all jobs that have one. */
 export function results({ page }) {
   const scored = page.scored_jobs;
   const start = [
@@ -48,7 +50,10 @@ export function results({ page }) {
   );
 }
 
-/** Create the panel that sets a job beside the other `jobs`, and compares it with one of them on the same data. */
+/**
+ * Create the panel that lists a job beside the other `jobs` with the same metric, with buttons to compare their models
+ * on the same data. Return null if there is no such job.
+ */
 export function besideOthers(number, jobs, task) {
   const own = jobs.find((job) => job.number === number)?.score;
   const comparable = jobs.filter((job) => job.score.metric === own?.metric);

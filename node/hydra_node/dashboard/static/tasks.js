@@ -1,4 +1,4 @@
-// Buttons and forms that make the server do something, and the progress of what takes long.
+// Buttons and forms that make the server do something, and the progress of the slow actions, which are called tasks.
 
 import { deleteTask, startTask } from "./api.js";
 import { at, disclosure, h, show, update } from "./dom.js";
@@ -84,7 +84,10 @@ function showError(form, error) {
   message.scrollIntoView({ block: "center" });
 }
 
-/** Let a form start the action that its ID names. `adjust` may add to that action. The form always keeps its input. */
+/**
+ * Make a form start the server's action that has the form's ID as its name. `adjust` may change that action before it
+ * is sent. The form keeps its input, also after an error.
+ */
 export function startOnSubmit(form, adjust = (_action, _files) => {}) {
   form.querySelector(".columns-options").append(at("columns-template").content.cloneNode(true));
   for (const label of form.querySelectorAll(".columns-options label")) {

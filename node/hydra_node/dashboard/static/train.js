@@ -85,6 +85,7 @@ function planPanel(task, choices) {
   );
 }
 
+/** Draw the Train page: the form, or else the plan that it has produced. When the job has opened, go to its page. */
 export function train({ page, tasks, group }) {
   const task = tasks.train;
   if (isAwaitingJob && task?.result.job) location.hash = `#job/${task.result.job}`;

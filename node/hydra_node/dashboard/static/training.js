@@ -1,4 +1,4 @@
-// The first screen of a training job: its key figures and its curves.
+// The parts of a training job's page that show how it is going: its key figures, its result and its curves.
 
 import { bdi, disclosure, h, hint, panel, table, tile } from "./dom.js";
 import { amount, capitalized, count, isHosted, percent, short, until, when } from "./format.js";
@@ -15,7 +15,9 @@ const METRICS = {
   rmse: { name: "error", format: short },
 };
 
-/** Describe the figure by which a job is judged, at the checkpoint that an export takes. */
+/**
+ * Format a job's validation score at its best checkpoint, with the metric's name, the step and the baseline's score.
+ */
 export function validationMetric({ metric, value, step, baseline }) {
   const { name, format } = METRICS[metric];
   return {
@@ -50,6 +52,9 @@ function timeTile({ progress, ended, is_canceled: isCanceled, ended_at: endedAt,
   return timeLeft("–", isHosted() ? "known after the first steps" : ["deadline ", when(deadline)]);
 }
 
+/**
+ * Create a training job's key figures: its validation score, its progress, the time left and, if it is paid, its cost.
+ */
 export function tiles(page) {
   const { steps, certified } = page.progress;
   const budget = ["of ", amount(page.reward_wei), ", with fees"];
@@ -62,7 +67,7 @@ export function tiles(page) {
   ];
 }
 
-/** Create the section that says whether training has beaten what is free, with any texts that both models wrote. */
+/** Create the section that says whether training has beaten the baseline, with any texts that both models wrote. */
 export function assessment({ conclusion, has_failed: hasFailed, scores, caveats, examples, outcome: results }) {
   const text = (name) => (example) => bdi(example[name]);
   const columns = [
@@ -83,6 +88,7 @@ export function assessment({ conclusion, has_failed: hasFailed, scores, caveats,
   ];
 }
 
+/** Create the charts of a job's loss and of its validation score over the steps. */
 export function curves({ curves: all, validation, progress: { steps } }) {
   const losses = [
     { name: "training", color: 1, points: all.loss },

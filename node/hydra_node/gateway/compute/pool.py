@@ -303,6 +303,7 @@ class BrowserPool:
         """Decide which browsers take part in a wave and how often each is checked, and send the first assignments."""
         with self._lock:
             connected = list(self.browsers.values())
+        # Without `self._wave`, nothing is handed out, and the gateway computes every micro-batch itself.
         if not connected or self._clock() < self._paused_until:
             return
         invited = self._ledger.invited(each.account for each in connected)
@@ -433,6 +434,7 @@ class BrowserPool:
 def _measure(browser: Browser, sent: _Sent, claimed_seconds: float, now: float) -> None:
     """Update a browser's pace. Its own claim only divides the measured time between its processor and its link."""
     elapsed = now - sent.at
+    # The claim is untrusted. More than the measured time would make the time of the transfer negative.
     computing = min(claimed_seconds, elapsed)
     if browser.pace is None or sent.is_trial:
         browser.pace = BrowserSpeed.of_trial(sent.size, computing, elapsed)

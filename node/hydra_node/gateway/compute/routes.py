@@ -178,6 +178,7 @@ class ComputeService:
         try:
             yield offer.pool.gradient
         finally:
+            # First, so that no browser connects while the others are being closed.
             self._offer = None
             for connection in offer.connections:
                 connection.close(WSCloseCode.GOING_AWAY, "The job has paused or ended.")
@@ -215,6 +216,8 @@ class ComputeService:
         with contextlib.suppress(ConnectionError):
             await response.prepare(request)
             for start in range(0, len(part), WRITE_BYTES):
+                # Each write waits until the client has taken the earlier ones, so the whole part is never copied into a
+                # buffer.
                 await response.write(part[start : start + WRITE_BYTES])
         return response
 
@@ -270,6 +273,7 @@ class ComputeService:
         if offer is None or offer.job.job_id != int(request.match_info["job"]):
             raise web.HTTPNotFound(text="The gateway no longer offers this job.")
         size = protocol.result_bytes(offer.job.spec.parameters)
+        # A browser never needs to send more than one result, so a larger message is refused before it is buffered.
         limit = max(size, protocol.MAX_HELLO_BYTES) + 1
         # A browser hangs up unless its subprotocol is repeated, which on a host's page is a ticket that is now used up.
         protocols = request.headers.getall(hdrs.SEC_WEBSOCKET_PROTOCOL, [])
@@ -328,6 +332,7 @@ class ComputeService:
                 number, deadline = connection.unanswered.popleft()
                 deadline.cancel()
                 expected = session, tab_key, number, size
+                # In a thread, because hashing a gradient of many megabytes would stall every other visitor's request.
                 pool.deliver(browser, await asyncio.to_thread(protocol.read_result, message.data, *expected))
             return WSCloseCode.OK, ""
 

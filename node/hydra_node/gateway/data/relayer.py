@@ -575,6 +575,8 @@ class Relayer:
             self._erased |= keys
             expired = {each.id for each in unneeded if self._has_expired(each)}
             for key in expired:
+                # The record goes after its data. If a crash came in between the other way around, nothing would ever
+                # delete the data.
                 self._store.delete(key)
             self.submissions = {key: each for key, each in self.submissions.items() if key not in expired}
 

@@ -178,6 +178,7 @@ class PublicDataApi(CampaignApi):
         query = parse_query(request, SignatureQuery)
         # It takes no turn, or its draft could expire behind the uploads of a whole class.
         async with self._workers:
+            # Removed at once, so that a draft is tried with only one signature, and cannot be stored twice.
             draft = self._drafts.pop(request.match_info["id"], None)
             if draft is None:
                 raise web.HTTPNotFound(text="The upload has expired. Submit it again.")

@@ -108,6 +108,7 @@ def parse(policy: CampaignPolicy, body: bytearray) -> list[UploadedRow]:
         end = start + length
         values = items.decode(columns, bytes(body[start:end]))
         rows.append(UploadedRow(prompt, {each.name: respell_group(each, values[each.name]) for each in columns}))
+    # A wrong length, trailing bytes and rows beyond the limit all leave `end` somewhere other than at the body's end.
     if not rows or end != len(body):
         raise RelayRefusedError("the upload is damaged, or has too many items", remedy="reload the page")
     return rows

@@ -128,6 +128,7 @@ class AccessApi:
         """
         secret = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ")
         if not secret and _route_of(request) == _SOCKET:
+            # A ticket works only once, so one that a proxy has logged is already worthless.
             secret = self._tickets.pop(request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, ""), "")
         person = self._people.book.with_secret(secret) if secret else None
         if person is None:

@@ -70,6 +70,7 @@ class PeopleDataApi(CampaignApi):
                 async for chunk in read_chunks(request, uploads.max_bytes(policy)):
                     spool.write(chunk)
                 async with self._workers:
+                    # The upload may have waited for minutes, during which its link was replaced or its person removed.
                     if reload_person(self._book, person).state is PersonState.REMOVED:
                         raise web.HTTPForbidden(text=REMOVED)
                     spool.seek(0)

@@ -100,6 +100,7 @@ class PeopleStore:
         """
         with contextlib.ExitStack() as stack:
             try:
+                # The file holds private keys, and SQLite would create it readable for other users.
                 file.touch(mode=0o600)
                 writer = stack.enter_context(contextlib.closing(open_database(file, _SCHEMA)))
                 reader = stack.enter_context(contextlib.closing(open_database(file, "")))
@@ -152,6 +153,7 @@ class PeopleStore:
         key, secret = secrets.token_bytes(32), _new_secret()
         account = Wallet.from_key(key).address
         with self._changing() as db:
+            # Counted within the transaction, so that two newcomers cannot both take the last place.
             [joined] = db.execute("SELECT count(*) FROM people WHERE invitation = ?", (invitation,)).fetchone()
             if joined >= places:
                 raise HydraError("This code has admitted as many people as it can. Ask the organizer for a new one.")

@@ -5,9 +5,10 @@ import { t } from "./words.js";
 const MAX_TEXT = 500;
 const clip = (child) => (typeof child === "string" && child.length > MAX_TEXT ? `${child.slice(0, MAX_TEXT)}…` : child);
 
+/** Return the element with this ID. */
 export const at = (id) => document.getElementById(id);
 
-/** Return a form control. Menus, text areas and buttons have the properties of an input that the page uses. */
+/** Return the form control with this ID, typed as an input. The page also uses it for menus, text areas and buttons. */
 export const field = (id) => /** @type {HTMLInputElement} */ (at(id));
 
 /** Create an element. Function-valued attributes become event listeners. */
@@ -21,7 +22,7 @@ export function h(tag, attributes = {}, ...children) {
   return element;
 }
 
-/** Return an event listener that runs `action` and shows its result or error in the element `status`. */
+/** Return an event listener that runs `action`, and shows its returned text or its error in the element `status`. */
 export const reporting = (status, action) => async (event) => {
   event.preventDefault();
   try {
@@ -37,7 +38,7 @@ export function showText(id, text) {
   if (at(id).textContent !== clip(text)) at(id).textContent = clip(text);
 }
 
-/** Fill a progress bar, or hide it if there is no goal. */
+/** Set the progress bar with this ID to `value` of `goal`, or hide it if there is no goal. */
 export function showProgress(id, value, goal) {
   at(id).hidden = !goal;
   at(id).setAttribute("max", String(goal));
@@ -82,7 +83,7 @@ export function askVisitor(title, content, choices) {
   });
 }
 
-/** Let the visitor download a text or a blob. */
+/** Let the browser download a text or a Blob as a file with this name. */
 export function saveFile(name, content) {
   const file = new Blob([content], { type: "application/octet-stream" });
   h("a", { href: URL.createObjectURL(file), download: name }).click();

@@ -1,4 +1,4 @@
-// Downloads a job's program, as gateway/download.py describes it, and computes the gradients of its micro-batches.
+// Downloads a job's model, as gateway/compute/download.py has prepared it, and computes the gradients of micro-batches.
 
 import { Files, gunzip } from "./exact/files.js";
 import { Machine } from "./exact/machine.js";

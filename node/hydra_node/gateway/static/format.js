@@ -17,12 +17,13 @@ export function formatWait(seconds) {
   return t("{minutes} min", { minutes: Math.max(1, Math.ceil(seconds / MINUTE)) });
 }
 
-/** Format wei, the token's smallest unit, to four significant digits. */
+/** Format an amount in the token's smallest unit as whole tokens, to four significant digits, such as "1.25 HYDRA". */
 export function formatTokens(wei, { symbol, decimals }) {
   const value = Number(wei) / 10 ** decimals;
   return `${value.toLocaleString(language, { maximumSignificantDigits: 4 })} ${symbol}`;
 }
 
+/** Format a number of bytes in kB, MB or GB. */
 export function formatBytes(bytes) {
   const rounded = (value) => value.toLocaleString(language, { maximumFractionDigits: 1 });
   if (bytes < 1e6) return t("{size} kB", { size: Math.ceil(bytes / 1e3) });
@@ -30,6 +31,7 @@ export function formatBytes(bytes) {
   return t("{size} GB", { size: rounded(bytes / 1e9) });
 }
 
+/** Format a number of training samples with its unit, such as "1,200 samples". */
 export function formatSamples(count) {
   return count === 1 ? t("1 sample") : t("{count} samples", { count: count.toLocaleString(language) });
 }

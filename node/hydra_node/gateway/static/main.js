@@ -1,4 +1,8 @@
-// The page's entry point and its wallet section.
+// The entry point of the gateway's page, and the buttons that back up and restore the visitor's key.
+//
+// The page has two sections. data/section.js collects items for campaigns, and compute/section.js computes gradients.
+// The same files serve a public gateway, where the visitor signs with the key in wallet.js, and a host's page, where
+// person.js knows the visitor by a personal link. site.js says which of the two this is.
 
 import { ComputeSection } from "./compute/section.js";
 import * as data from "./data/section.js";

@@ -19,15 +19,17 @@ export const personWith = (account) => knownPeople().find((each) => each.account
 /** Return the person who has last used this browser, unless they have made way for another. */
 export const lastPerson = () => personWith(localStorage.getItem(CHOSEN));
 
-/** The account of the `currentPerson`, or "". Whoever has just opened a link may be somebody else, and is asked first. */
+/**
+ * The account of the person whom this page serves, or "". It is empty right after a link was opened, because that may
+ * have been somebody else, who is first asked who they are.
+ */
 export const currentAccount = (isHosted && !LINK.test(location.hash) && lastPerson()?.account) || "";
 
 /** @returns {Person | null} Whom this page serves. That is nobody on a public gateway, or before somebody has joined. */
 export const currentPerson = () => personWith(currentAccount) ?? null;
 
 /**
- * Return the headers that tell the host who is asking.
- *
+ * Return the HTTP headers that authenticate a request as this person. Without a person, there are none.
  * @param {{secret: string} | null} person
  * @returns {Record<string, string>}
  */
@@ -41,13 +43,13 @@ export function rememberPerson(person) {
   localStorage.setItem(PEOPLE, JSON.stringify([{ ...personWith(person.account), ...person }, ...others]));
 }
 
-/** Delete a person's secret, and all else that has their account at the end of its key, such as their age. */
+/** Delete a person's secret from this browser, and every localStorage entry whose key ends with their account. */
 export function forgetPerson(account) {
   localStorage.setItem(PEOPLE, JSON.stringify(knownPeople().filter((each) => each.account !== account)));
   for (const key of Object.keys(localStorage)) if (key.endsWith(account)) localStorage.removeItem(key);
 }
 
-/** Load the page again for the person with this account. With "", it asks who is there. */
+/** Reload the page as the person with the account `chosen`. With "", the page then asks who is there. */
 export function switchTo(chosen) {
   localStorage.setItem(CHOSEN, chosen);
   location.reload();

@@ -14,6 +14,7 @@ const STATES = {
   replaced: t("Your link no longer works. Ask the organizer for your new one, and open it on this device."),
 };
 
+/** Show the current person's name, state and personal link, and connect the buttons that switch or forget them. */
 export function mountProfile() {
   const { name, secret, state, hasKeptLink } = currentPerson();
   const url = `${location.origin}/#person=${secret}`;
@@ -56,7 +57,7 @@ function copyLink() {
   return t("Copied. Paste it into a note, or into a message to yourself.");
 }
 
-/** Ask the host about the person. Throws if it does not answer. */
+/** Ask the host whether the person is confirmed, removed or has a new link, and show that. Throws without an answer. */
 export async function refreshProfile() {
   const { state } = await getJson("/people/me").catch((error) => {
     if (error.status !== 401) throw error;

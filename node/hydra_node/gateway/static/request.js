@@ -1,4 +1,4 @@
-// Requests to the gateway. On a host's page, each shows the link of a person, who is by default the current one.
+// HTTP requests to the gateway. On a host's page, each carries the secret of a person, by default of the current one.
 
 import { authorization } from "./person.js";
 import { t, translateMessage } from "./words.js";
@@ -25,13 +25,15 @@ async function request(url, options, person = undefined) {
   return response.json();
 }
 
-/** Ask for news, but not during an upload, with which the request would compete for the link and for the host. */
+/**
+ * Send a GET request and return its JSON. It first waits for any upload, so as not to compete for a slow connection.
+ */
 export async function getJson(url, person) {
   await uploading;
   return request(url, { signal: AbortSignal.timeout(TIMEOUT_MS) }, person);
 }
 
-/** Send a request that may wait for its turn or for the chain, with an optional binary body. */
+/** Send a slow POST request, such as an upload, with URL parameters and an optional binary body. Return its JSON. */
 export function post(path, query, body, person) {
   const signal = AbortSignal.timeout(UPLOAD_TIMEOUT_MS);
   const answer = request(`${path}?${new URLSearchParams(query)}`, { method: "POST", body, signal }, person);
@@ -39,6 +41,7 @@ export function post(path, query, body, person) {
   return answer;
 }
 
+/** Send `value` as JSON in a POST request, and return the JSON of the answer. */
 export function postJson(url, value, timeoutMs = TIMEOUT_MS) {
   const headers = { "Content-Type": "application/json" };
   return request(url, { method: "POST", headers, body: JSON.stringify(value), signal: AbortSignal.timeout(timeoutMs) });

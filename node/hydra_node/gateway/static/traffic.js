@@ -1,4 +1,5 @@
-// The page's traffic and the visitor's limit on it. Both are stored, so that all tabs and visits share them.
+// Counts the bytes that the page transfers, keeps the visitor's daily limit on them, and sets how often the page polls.
+// The count and the limit are in localStorage, so that all tabs and visits share them.
 
 import { currentPerson } from "./person.js";
 import { isHosted } from "./site.js";
@@ -21,7 +22,7 @@ export function isLentLaptop() {
   return Boolean(currentPerson()) && !matchMedia("(pointer: coarse)").matches;
 }
 
-/** Return the bytes that a period may use, which can be Infinity. */
+/** Return the most bytes that the page may transfer in 24 hours before it stops computing. This can be Infinity. */
 export function limit() {
   // A speech job would reach the usual limit within minutes. It stays for a phone, unless that is known to be on Wi-Fi.
   const { type, saveData } = /** @type {any} */ (navigator).connection ?? {};
@@ -30,6 +31,7 @@ export function limit() {
   return Number(localStorage.getItem(LIMIT) ?? usual);
 }
 
+/** Store the visitor's own limit on the bytes in 24 hours. */
 export function setLimit(bytes) {
   localStorage.setItem(LIMIT, String(bytes));
 }
@@ -41,10 +43,12 @@ export function usage() {
   return { bytes: 0, until: Date.now() + PERIOD_MS };
 }
 
+/** Return whether the page has transferred as many bytes in the current 24 hours as the visitor allows. */
 export function isAtLimit() {
   return usage().bytes >= limit();
 }
 
+/** Add transferred bytes to the usage of the current 24 hours. */
 export function count(moreBytes) {
   const { bytes, until } = usage();
   localStorage.setItem(USAGE, JSON.stringify({ bytes: bytes + moreBytes, until }));

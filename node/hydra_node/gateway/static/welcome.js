@@ -12,6 +12,7 @@ const JOIN_TIMEOUT_MS = 600_000; // a whole class joins at once, and whoever giv
 const CLASS_LINK = /^#class=([0-9a-f]{32})/;
 const PERSON_LINK = /#person=([0-9a-f]{32})/;
 
+/** Show the screen on which a visitor joins, opens a personal link, or goes on as a person whom this browser knows. */
 export function mountWelcome() {
   const fragment = location.hash;
   history.replaceState(null, "", location.pathname);

@@ -17,6 +17,7 @@ const REJECTED = 4000; // a close code after which reconnecting is pointless
 const SILENT_SECONDS = 60; // two missed heartbeats
 const MIN_LINK_SPEED = 50_000; // bytes per second
 
+/** One WebSocket to the gateway, on which this device receives micro-batches and returns their signed gradients. */
 export class Connection {
   #terms;
   #engine;

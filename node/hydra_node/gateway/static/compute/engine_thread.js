@@ -1,4 +1,5 @@
-// The page's handle on worker.js. The engine blocks its thread, so the socket stays in the page's.
+// Runs the engine in a Web Worker, whose side is worker.js. Computing blocks that thread, so the WebSocket stays in the
+// page's own thread, where it can send one result while the next is computed.
 
 import { authorization } from "../person.js";
 import * as traffic from "../traffic.js";
@@ -7,6 +8,7 @@ import { retryable, Watchdog } from "./recovery.js";
 
 const STALLED_SECONDS = 120; // enough for one part of a download on the slowest link that a gateway serves
 
+/** The page's handle on the Web Worker that loads a job's model and computes its gradients. */
 export class EngineThread {
   #worker;
   /** The promises of the messages that the worker has yet to answer, oldest first. */

@@ -14,6 +14,7 @@ export function rememberInvitation() {
   history.replaceState(null, "", location.pathname + location.search);
 }
 
+/** Return whether this browser has stored an invitation to compute that it has not redeemed yet. */
 export function hasInvitation() {
   return localStorage.getItem(SECRET) !== null;
 }

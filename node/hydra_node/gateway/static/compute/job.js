@@ -16,6 +16,7 @@ export const Stage = Object.freeze({
   RETRYING: t("Reconnecting …"),
 });
 
+/** This device's work on one training job. It keeps the loaded model through pauses and lost connections. */
 export class Job {
   /** @type {string} */
   stage = Stage.LOADING;
@@ -60,6 +61,7 @@ export class Job {
     this.#running = undefined;
   }
 
+  /** Stop the work for good, and free the model's memory. */
   close() {
     this.pause();
     this.#engine?.close();

@@ -37,11 +37,12 @@ export function unsignedResult(number, seconds, values) {
   return result;
 }
 
-/** Return the bytes of a result whose digest is signed. */
+/** Return the part of a result message whose hash the browser signs: the gradient, the trace and the loss. */
 export function resultBody(result) {
   return result.subarray(RESULT_OFFSET.body);
 }
 
+/** Write the 65 bytes of a signature into the header of a result message. */
 export function setSignature(result, signature) {
   result.set(signature, RESULT_OFFSET.signature);
 }

@@ -14,7 +14,7 @@ export function showOffer(offer) {
   showFacts("compute-offer", offer ? describe(offer) : {});
 }
 
-/** Return why this device cannot take an offer, or "" if it can. */
+/** Return why this device cannot work on the job on offer, such as a lack of memory, or "" if it can. */
 export function obstacle(offer) {
   if (!offer && currentPerson()) return t("Once started, this page trains whenever the organizer has a job for it.");
   if (!offer) return t("No job is ready for browsers. Once started, this page takes the next one by itself.");

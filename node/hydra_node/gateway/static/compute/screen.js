@@ -7,6 +7,7 @@ const DARK = "hydra-night"; // stored, so that a reload does not light up the ro
 const NOTE = "compute-awake";
 const REMEDY = t("Turn off the automatic screen lock in the device's settings, or computing will pause.");
 
+/** Keeps the screen on through the Screen Wake Lock API, and tells the visitor what to do if that is unavailable. */
 export class ScreenLock {
   /** @type {WakeLockSentinel | undefined} */
   #lock;

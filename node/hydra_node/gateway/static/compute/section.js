@@ -1,4 +1,5 @@
-// The compute section. Whenever anything changes, `#update` decides anew whether this device should work.
+// The section of the page in which a device computes gradients. Whenever anything changes, such as the battery's state
+// or the job on offer, `#update` decides anew whether the device should work.
 
 import { at, field, showText } from "../dom.js";
 import { formatBytes, formatSamples, formatTime } from "../format.js";
@@ -22,6 +23,7 @@ const computedSamples = () => Number(sessionStorage.getItem(SAMPLES));
 /** A phone freezes a hidden page, but a laptop lent to a host goes on behind other windows or a locked screen. */
 const worksWhileHidden = () => isStarted() && traffic.isLentLaptop();
 
+/** The controls and the status of computing. It polls the gateway for a job, and starts, pauses and stops the work. */
 export class ComputeSection {
   #screenLock = new ScreenLock();
   /** @type {Job | undefined} */

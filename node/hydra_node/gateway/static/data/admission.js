@@ -1,6 +1,6 @@
-// Whether the visitor may submit, and invitation links: URL#invite=CAMPAIGN-SECRET.
-// The secret is a private key that never leaves the browser. Only a submission uses the invitation up, so a
-// messenger's link preview cannot.
+// Asks on which terms the visitor may submit to a campaign, and handles invitation links: URL#invite=CAMPAIGN-SECRET.
+// The secret is a private key that never leaves the browser. Only a submission uses the invitation up, so a messenger's
+// link preview cannot.
 
 import { at, showText } from "../dom.js";
 import { getJson } from "../request.js";
@@ -27,12 +27,13 @@ export function rememberLink() {
   return Number(campaign);
 }
 
-/** Return the viem account of the link to a campaign, or null. */
+/** Return the key from the visitor's invitation link to a campaign, as a viem account, or null if there is none. */
 export function linkKey(campaign) {
   const secret = localStorage.getItem(storageKey(campaign));
   return secret ? privateKeyToAccount(secret) : null;
 }
 
+/** Delete the stored key of the visitor's invitation link to a campaign. */
 export function forgetLink(campaign) {
   localStorage.removeItem(storageKey(campaign));
 }
@@ -43,11 +44,12 @@ export function visitorQuery(campaign) {
   return new URLSearchParams({ account: pageAccount().address, link_key: linkKey(campaign)?.address ?? "" });
 }
 
-/** Ask on which conditions the visitor may submit. The answer has a `refusal` if it may not. */
+/** Ask how many items the visitor may submit to a campaign, and on which terms. A `refusal` means none. */
 export function fetchAdmission(campaign) {
   return getJson(`/data/campaigns/${campaign}/admission?${visitorQuery(campaign)}`);
 }
 
+/** Show the terms that `fetchAdmission` has returned for a campaign. */
 export function showAdmission(campaign, admission) {
   showText("admission", describe(admission));
   at("admission").classList.toggle("good", Boolean(admission.invited));
@@ -55,7 +57,7 @@ export function showAdmission(campaign, admission) {
   at("forget-link").hidden = !(admission.refusal && linkKey(campaign));
 }
 
-/** Throw if the `lot` that is to be signed has worse conditions than the visitor was `shown`. */
+/** Throw if the commitment `lot`, which the visitor is about to sign, guarantees less pay than the terms `shown`. */
 export function requireAsShown(shown, lot, itemCount) {
   const hasLostInvitation = shown.invited && BigInt(lot.invitation) === 0n;
   const hasLostCover = lot.minUnchecked < Math.min(itemCount, shown.unchecked);

@@ -1,4 +1,5 @@
-// Unsent items as one tar file, which Hydra reads as a dataset. Browsers drop some of many downloads without a word.
+// Saves unsent items as one tar file, which Hydra can read as a dataset. Separate files would not do, because browsers
+// silently drop some of many downloads.
 
 import { toWav } from "./audio.js";
 import { toPng } from "./photos.js";

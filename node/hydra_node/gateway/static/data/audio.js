@@ -1,4 +1,5 @@
-// Clips as a campaign holds them: mono, 16 kHz, in an Int16Array. The browser decodes them, so that no server has to.
+// Converts recordings to clips as a campaign holds them: mono, 16 kHz, in an Int16Array. It also checks and plays them.
+// The browser decodes the recordings, so that the gateway never runs a decoder on a stranger's file.
 
 import { h, reporting } from "../dom.js";
 import { t } from "../words.js";
@@ -29,6 +30,7 @@ export async function decodeClip(file, maxSamples) {
   return Int16Array.from(waveform, quantize);
 }
 
+/** Return the error that tells the visitor how long a recording may be. */
 export function tooLong(maxSamples) {
   const seconds = Math.floor(maxSamples / SAMPLE_RATE);
   return new Error(t("A recording can last up to {seconds} seconds. Record it again.", { seconds }));
@@ -104,6 +106,7 @@ export function stopPlaying() {
   player.pause();
 }
 
+/** Return a clip's samples as a WAV file with 16-bit PCM. */
 export function toWav(clip) {
   const [pcm, channels, sampleBytes] = [1, 1, clip.BYTES_PER_ELEMENT];
   const format = new Blob([

@@ -1,4 +1,4 @@
-// What a visitor reads before it gives anything: what the campaign wants, what it pays, and what becomes of the data.
+// What visitors read before they give anything: what the campaign wants, what it pays, and what becomes of the data.
 
 import { at, field, h, showFacts, showProgress, showText } from "../dom.js";
 import { formatTokens, formatWait } from "../format.js";
@@ -9,7 +9,7 @@ import { columnsAsked, listEntry, parsePreviews } from "./items.js";
 
 const RARE_CLASSES_SHOWN = 3;
 
-/** Show what stays the same while a campaign is open. */
+/** Show what does not change while a campaign is open: its title, instructions, languages, license and consent. */
 export function showBrief(campaign) {
   const { number, license } = campaign;
   at("data-title").replaceChildren(task(campaign), h("span", {}, h("bdi", {}, campaign.title)));
@@ -44,7 +44,7 @@ function task(campaign) {
   return campaign.modality === "text" ? t("Write texts") : t("Give table rows");
 }
 
-/** Show what changes: the progress and the time left. */
+/** Show a campaign's price, its progress and the time until it closes. */
 export function showNews(campaign, currency) {
   const { price_wei: price, items_submitted: count, items_wanted: total } = campaign;
   const pay = t("{amount} for each item that is accepted in full.", { amount: formatTokens(price, currency) });

@@ -1,4 +1,5 @@
-// The part of the form that makes the next item: the group columns, the prompt, and a field for each other column.
+// The part of the form in which the visitor makes the next item: its prompt, and a field for each column. Columns that
+// describe the visitor, such as a dialect, are called groups, and are asked only once.
 
 import { at, field, h, reporting, showText } from "../dom.js";
 import { t } from "../words.js";
@@ -12,7 +13,7 @@ import { PromptQueue } from "./prompts.js";
 
 const MAX_ERRORS_SHOWN = 3;
 
-/** Return the column with an item's one class, if the visitor chooses one. */
+/** Return the campaign's column of class labels if the visitor chooses one for each item, and otherwise undefined. */
 export function classColumn(campaign) {
   return columnsAsked(campaign, "each").find(({ role, kind }) => role === "label" && kind === "category");
 }
@@ -24,7 +25,7 @@ function bulkColumn(campaign) {
   return isPlain ? column : undefined;
 }
 
-/** The editor for the campaign that a form has chosen. */
+/** The fields in which the visitor makes one item after another for the campaign that the `Form` has chosen. */
 export class Editor {
   #form;
   #campaign;
@@ -73,6 +74,7 @@ export class Editor {
     return new Map(JSON.parse(localStorage.getItem(this.#groupsKey)));
   }
 
+  /** Store what the visitor has said about themselves, which is added to each later item, and go on to the items. */
   saveGroups() {
     localStorage.setItem(this.#groupsKey, JSON.stringify([...this.#groupFields.read()]));
     this.showGroups(false);

@@ -19,7 +19,7 @@ const NUMBER = /^[-+]?(\d+(\.\d*)?|\.\d+)(e[-+]?\d+)?$/i;
 const DECIMAL_COMMA = /[,\u066b]/; // the second is Arabic
 const LIKE_THOUSANDS = /^[-+]?[1-9]\d{0,2},\d{3}$/;
 
-/** The fields of some columns. */
+/** The form controls for some of a campaign's columns, which are read and cleared together. */
 export class Fields {
   /** @type {Map<any, Field>} */
   #byColumn;
@@ -52,7 +52,9 @@ export class Fields {
   }
 }
 
-/** Return the options of a menu, whose values are positions. */
+/**
+ * Return the <option> elements for some names. Each has its index as its value, and the one at `chosen` is selected.
+ */
 export function options(names, chosen = 0) {
   return names.map((name, value) => h("option", { value, selected: value === chosen }, name));
 }

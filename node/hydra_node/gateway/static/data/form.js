@@ -16,6 +16,10 @@ import { Stage } from "./unsent.js";
 
 const CHOSEN = "hydra-campaign";
 
+/**
+ * The state of the data section: the open campaigns, the chosen one, and the visitor's draft for it. A draft is the
+ * list of items that the visitor has added and not yet submitted.
+ */
 export class Form {
   /** The network, as the gateway describes it. */
   chain;
@@ -74,7 +78,7 @@ export class Form {
     return this.#campaigns.findIndex((each) => this.draftKey(each) === draftKey);
   }
 
-  /** Offer the gateway's open campaigns. */
+  /** Take the gateway's latest list of open campaigns, fill the menu with it, and choose a campaign if necessary. */
   async offer({ chain, campaigns }) {
     if (at("data-form").inert) return; // the campaign must not change under a submission that is being sent
     campaigns.sort((a, b) => Number(canCollect(b)) - Number(canCollect(a)));
@@ -167,6 +171,7 @@ export class Form {
     return Math.max(0, (this.admission.total_room ?? 0) - submitted.length);
   }
 
+  /** Draw the items of the draft, and their count. */
   showItems() {
     at("items").replaceChildren(...this.items.map((item, index) => this.#entry(item, index)));
     this.#showCount();

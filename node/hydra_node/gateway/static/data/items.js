@@ -53,7 +53,10 @@ export function checkCell(column, value) {
   throw new Error(t("“{start}…” is too long by {count} characters.", excess));
 }
 
-/** Return the body of an upload, as gateway/data/uploads.py describes it. Browsers' typed arrays are little-endian. */
+/**
+ * Encode items as the body of an upload, in the format of gateway/data/uploads.py. That is little-endian, as browsers'
+ * typed arrays are.
+ */
 export function encode(campaign, items) {
   const columns = campaign.columns.filter((column) => column.asked !== "never");
   const records = items.flatMap(({ cells, prompt }) => {
@@ -81,7 +84,10 @@ export function previewItem(columns, { cells, prompt = null }) {
   return [...(prompt?.cells ?? []), ...filled.map((column) => previewCell(column, cells.get(column.name)))];
 }
 
-/** @returns {Preview} */
+/**
+ * Convert the value of one cell to the text, thumbnail or clip with which it is shown.
+ * @returns {Preview}
+ */
 export function previewCell({ name, kind }, value) {
   if (kind === "audio") return { name, clip: value };
   if (kind === "image") return { name, image: value.thumbnail };
@@ -95,7 +101,10 @@ export function parsePreviews(cells) {
   return cells.map((cell) => (cell.clip ? { ...cell, clip: decode(cell.clip) } : cell));
 }
 
-/** @param {Preview[]} cells */
+/**
+ * Return the elements that show some cells: a text, an image, or a button that plays a clip.
+ * @param {Preview[]} cells
+ */
 export function showCells(cells) {
   const needsNames = cells.filter((cell) => cell.text).length > 1;
   return cells.map(({ name, text, image, clip }) => {

@@ -12,7 +12,10 @@ import { Stage } from "./unsent.js";
 
 const MAX_MATCHED = 1000; // so many hashes fit into a request
 
-/** @param {Form} form */
+/**
+ * Show how many items are not sent yet, and list those that are not in the form, with what can be done about them.
+ * @param {Form} form
+ */
 export function showUnsent(form) {
   const [count, own] = [unsent.all.length, unsent.ownedBy()];
   const heading = t("Not sent yet: {count}", { count });

@@ -17,8 +17,7 @@ import { Stage } from "./unsent.js";
 const REFUSALS = [400, 413]; // the same upload would be refused again
 
 /**
- * Return an item of each draft that has some to send to an open campaign.
- *
+ * Find the drafts that have queued items for an open campaign, and return the first such item of each.
  * @param {Form} form
  */
 export function waitingDrafts(form) {

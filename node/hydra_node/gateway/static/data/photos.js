@@ -18,7 +18,7 @@ function fit(width, height, side) {
   return [width, height].map((length) => Math.max(1, Math.round(factor * length)));
 }
 
-/** Return a photo of `decodePhoto` as a file. */
+/** Encode the raw pixels that `decodePhoto` has returned as a PNG file. */
 export function toPng({ width, height, pixels }) {
   const image = new ImageData(width, height);
   const channels = pixels.length / (width * height);
@@ -31,7 +31,10 @@ export function toPng({ width, height, pixels }) {
   return new Promise((resolve) => canvas.toBlob(resolve));
 }
 
-/** Return a photo's upright pixels in its own aspect ratio, within the longer side of a column's shape. */
+/**
+ * Decode a photo's file into raw, upright pixels, with a thumbnail. The photo keeps its aspect ratio, and is shrunk
+ * until it fits the longer side of the column's shape. Throws if the browser cannot read the file.
+ */
 export async function decodePhoto(file, [maxHeight, maxWidth, channels = 1]) {
   const image = Object.assign(new Image(), { src: URL.createObjectURL(file) }); // applies the EXIF orientation
   try {

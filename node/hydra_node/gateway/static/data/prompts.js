@@ -20,6 +20,9 @@ function indicesOf(items) {
   return items.filter((item) => item.prompt).map((item) => item.prompt.index);
 }
 
+/**
+ * The prompts, such as sentences to read, that the page has fetched for a campaign and the visitor has yet to answer.
+ */
 export class PromptQueue {
   #campaign;
   #draftKey;

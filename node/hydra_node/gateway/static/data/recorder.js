@@ -9,7 +9,10 @@ const MICROPHONE = { audio: { echoCancellation: false, noiseSuppression: false }
 const BITS_PER_SECOND = 128_000;
 const GRACE_SECONDS = 5; // for the pauses before and after speaking, which are trimmed
 
-/** @returns {import("./fields.js").Field} */
+/**
+ * Return the form field for a column of audio. It records with the microphone or, without one, takes a file.
+ * @returns {import("./fields.js").Field}
+ */
 export function audioField({ shape: [maxSamples] }) {
   let clip = null;
   /** @type {{stop: AbortController, isDiscarded: boolean} | null} The recording in progress. */

@@ -43,16 +43,20 @@ export async function forgetAccount(account) {
   await delMany((await keys()).filter((key) => key.endsWith(account)));
 }
 
+/** Update some fields of a submission's record, both in the given object and in IndexedDB. */
 export function change(record, changes) {
   Object.assign(record, changes);
   const apply = (each) => (each.commitment === record.commitment ? { ...each, ...changes } : each);
   return update(RECORDS, (known) => known.map(apply));
 }
 
+/** Delete a submission's record, and the copy of its items, from this browser. */
 export async function forget(record) {
   await update(RECORDS, (known) => known.filter((each) => each.commitment !== record.commitment));
   await releaseItems(record);
 }
 
+/** Return the copy of a submission's items, which is kept so that they can be sent again if the gateway loses them. */
 export const keptItems = async (record) => (await get(keptKey(record))) ?? [];
+/** Delete the copy of a submission's items, once they can no longer be lost. */
 export const releaseItems = (record) => delMany([keptKey(record)]);

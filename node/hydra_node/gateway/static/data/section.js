@@ -23,6 +23,7 @@ let wake = () => {};
 /** When the page has last asked for what rarely changes. */
 let reviewedAt = 0;
 
+/** Connect the data section's controls, restore any unsent items, and then poll the gateway while the page is open. */
 export async function mount() {
   const form = new Form();
   const on = (id, event, status, action) => at(id).addEventListener(event, reporting(status, action));
@@ -65,9 +66,8 @@ async function restore(form) {
 }
 
 /**
- * Send what waits, and ask for news, one request after the other. Hundreds of phones may share one slow host, so its
- * page asks for most things only in an occasional review.
- *
+ * Send the queued items, and update the campaigns and submissions, one request after the other. Hundreds of phones may
+ * share one slow host, so its page asks for what rarely changes only in an occasional poll, called a review.
  * @param {Form} form
  * @param {Listening} listening
  */

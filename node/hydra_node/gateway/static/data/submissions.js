@@ -1,4 +1,4 @@
-// The list of the visitor's submissions, with their progress, verdicts and pay.
+// The list of the visitor's submissions, with their progress, the validators' verdicts, the pay, and a way to withdraw.
 
 import { askVisitor, at, h, reporting } from "../dom.js";
 import { formatTime, formatTokens, formatWait } from "../format.js";
@@ -51,7 +51,7 @@ const recovered = new Set();
 /** The commitments that the gateway has listed as being on the chain. */
 const committed = new Set();
 
-/** Take the items of a submission that has reached the gateway out of the unsent ones. */
+/** Record that the gateway has accepted a submission, and remove its items from the unsent ones. */
 export async function markReceived(record) {
   const items = await records.keptItems(record);
   await rememberAnswered(record.draft, items);
@@ -115,7 +115,11 @@ async function refresh(record) {
   if (isFinal) await records.change(record, { status: record.status });
 }
 
-/** @param {Form} form */
+/**
+ * Fetch the status of the visitor's submissions, and draw their list. Unless `isReview`, a host is asked only about
+ * those that may have changed.
+ * @param {Form} form
+ */
 export async function showSubmissions(form, isReview = true) {
   if (at("data-form").inert) return; // a submission that is being sent would look lost
   if (isHosted || form.chain) await recoverSubmissions(isHosted && isReview);

@@ -1,4 +1,5 @@
-// Sending the draft. Its items leave it only once the gateway has them, so no failure loses any.
+// Submits the draft, which is the list of items that the visitor has added. The items leave it only once the gateway
+// has them, so no failure loses any.
 
 import { askVisitor, at, field, h, showText } from "../dom.js";
 import { post } from "../request.js";
@@ -17,8 +18,7 @@ function requireConsent() {
 }
 
 /**
- * On a host's page, hand the form's items to outbox.js.
- *
+ * On a host's page, queue the draft's items for outbox.js to send in the background. Throws without consent.
  * @param {Form} form
  */
 export async function enqueue(form) {
@@ -27,8 +27,7 @@ export async function enqueue(form) {
 }
 
 /**
- * Upload and sign the form's items, and return the message to show.
- *
+ * On a public gateway, upload and sign the draft's items, and return the message to show.
  * @param {Form} form
  */
 export async function submit(form) {
@@ -79,7 +78,10 @@ export function describeSubmission(items, receipt) {
   return { ...receipt, campaign: number, draft, title, count, time, items: previews };
 }
 
-/** Upload items and return the answer. Throws an error that `isHeldBack` if they stay because of personal data. */
+/**
+ * Upload items, and return the gateway's answer. If the gateway finds personal data, the visitor is asked first. Unless
+ * they submit it anyway, this throws an error with `isHeldBack`.
+ */
 export async function upload(items, query, person) {
   const body = await encode(items[0].campaign, items).arrayBuffer();
   const answer = await post("/data/submissions", query, body, person);

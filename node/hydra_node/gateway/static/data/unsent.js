@@ -23,6 +23,7 @@ export let all = [];
 /** Return the items of the person with this account. On a public gateway, all items have the account "". */
 export const ownedBy = (account = currentAccount) => all.filter((item) => item.account === account);
 
+/** Return the unsent items of one draft that are in this `Stage`. */
 export const inDraft = (draft, stage) => all.filter((item) => item.draft === draft && item.stage === stage);
 
 /** Return the first of each draft's items. */
@@ -30,12 +31,13 @@ export function firstOfEachDraft(items) {
   return items.filter((item) => item === items.find((each) => each.draft === item.draft));
 }
 
+/** Read all unsent items from IndexedDB into `all`. */
 export async function load() {
   all = await values(store);
   dispatchEvent(new Event("hydra-unsent"));
 }
 
-/** Store items with these changes: all of them, or else none. */
+/** Store items with these `changes` to their fields, in one transaction. Throws if the device has no space. */
 export async function save(items, changes = {}) {
   const entries = items.map((item) => [item.id, { ...item, ...changes }]);
   await setMany(entries, store).catch((cause) => {
@@ -44,6 +46,7 @@ export async function save(items, changes = {}) {
   await load();
 }
 
+/** Delete these unsent items from the device. */
 export async function remove(items) {
   const ids = items.map((item) => item.id);
   await delMany(ids, store);

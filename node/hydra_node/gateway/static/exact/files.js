@@ -1,4 +1,4 @@
-// Fetches the parts of gateway/download.py, verifies them, and keeps them in IndexedDB for the next visit.
+// Fetches the parts of a job's download, verifies their hashes, and caches them in IndexedDB for the next visit.
 
 import { bytesToHex } from "../vendor/blake3.js";
 import { createStore, delMany, get, keys, set } from "../vendor/idb-keyval.js";

@@ -1,4 +1,5 @@
-// The Web Worker of each further thread. It is sent its setup and then routines, and answers every message when done.
+// The Web Worker of each additional computing thread. Its first message sets it up, and each later one is a routine to
+// help with. It answers every message when it is done.
 
 import { t } from "../words.js";
 import { instantiate } from "./thread.js";

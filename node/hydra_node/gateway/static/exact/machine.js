@@ -1,4 +1,5 @@
-// The memory and the threads of the fused machine. gateway/image.py decides what lies where.
+// The memory and the threads of the WebAssembly interpreter that runs a job's graphs with the trainers' exact
+// arithmetic. gateway/compute/image.py decides what lies at each address.
 
 import { t } from "../words.js";
 import { DownloadError, download } from "./files.js";
@@ -6,7 +7,10 @@ import { instantiate } from "./thread.js";
 
 const PAGE_BYTES = 65_536;
 
-/** Runs one routine at a time. Create it with `start`. */
+/**
+ * The WebAssembly interpreter with its memory and threads. It runs one compiled graph, called a routine, at a time.
+ * Create it with `start`.
+ */
 export class Machine {
   #memory;
   #takePart;

@@ -1,4 +1,5 @@
-// One thread's instance of the fused machine, which scripts/webassembly.py compiles from the trainers' source.
+// One thread's instance of the WebAssembly interpreter, which scripts/webassembly.py compiles from the trainers'
+// source.
 
 import { t } from "../words.js";
 
