@@ -142,7 +142,7 @@ async def export_and_read(cluster: Cluster, outcome: Outcome, read: Callable[[Ip
     """Export the job into the cluster's folder `model`, and then call `read` on the sponsor's store and the spec."""
     if not cluster[SPONSOR].last("model"):  # which `job create --out` reports
         await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
-    async with Host.start(cluster.folder / SPONSOR, ipfs_api="") as host:
+    async with Host.start(cluster.folder / SPONSOR) as host:
         spec, _ = await asyncio.to_thread(load_spec, cluster.client, host.ipfs, outcome.job)
         return await asyncio.to_thread(read, host.ipfs, spec)
 

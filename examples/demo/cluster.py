@@ -103,7 +103,7 @@ class Cluster(Supervisor):
         self.validators = validators
         super().__init__(self.folder / "logs", listener)
         self.addresses: dict[str, str] = {}
-        unset = ("HYDRA_RPC", "HYDRA_BOOTSTRAP", "HYDRA_LISTEN", "HYDRA_UPLOAD_LIMIT", "HYDRA_IPFS_API")
+        unset = ("HYDRA_RPC", "HYDRA_BOOTSTRAP", "HYDRA_LISTEN", "HYDRA_UPLOAD_LIMIT")
         self.env = {**dict.fromkeys(unset, ""), "HYDRA_DEPLOYMENT": str(self.folder / "deployment.json")}
         # The user is waiting for these trainers, and they compete with the validators for one machine.
         self.env |= {"HYDRA_PRIORITY": "normal", "HYDRA_ON_BATTERY": "yes"}

@@ -8,7 +8,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.bridge import copy_to_kubo
+from hydra_node.ipfs.kubo.bridge import copy_from_kubo, copy_to_kubo
 
 
 class ContentState(StrEnum):
@@ -62,10 +62,21 @@ class Storage:
         Raises:
             HydraError: No daemon is set, the network is a hosted one, this node lacks the content, or Kubo fails.
         """
+        copy_to_kubo(self._store, Cid.parse(self._resolve(cid)), self._require_kubo())
+
+    def fetch(self, cid: str) -> None:
+        """Download content from IPFS through the Kubo daemon of the setting `ipfs_api`, and pin it in this node.
+
+        Raises:
+            HydraError: No daemon is set, the network is a hosted one, or the content is not found.
+        """
+        copy_from_kubo(self._store, Cid.parse(self._resolve(cid)), self._require_kubo())
+
+    def _require_kubo(self) -> str:
         if not self._kubo_api:
             remedy = "on a public network, start `ipfs daemon` and run: hydra-node config set ipfs_api ADDRESS"
             raise HydraError("this node uses no Kubo daemon", remedy=remedy)
-        copy_to_kubo(self._store, Cid.parse(self._resolve(cid)), self._kubo_api)
+        return self._kubo_api
 
     def _pins(self) -> dict[Cid, tuple[str, Cid]]:
         return {pin: tags.read(self._store, pin) for pin in self._store.pins()}

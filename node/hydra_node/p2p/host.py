@@ -1,8 +1,6 @@
 """The services every participant runs: a peer, a block store, and a local Kubo RPC server that exposes both."""
 
 import contextlib
-import logging
-import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -11,10 +9,10 @@ from typing import Self
 
 from filelock import FileLock, Timeout
 
-from hydra_node.ipfs.blockstore.fetching import FetchingReader, FetchLeaves
+from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.maintenance import collect_garbage, complete_pins
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.kubo.bridge import KuboBridge, TimedFetch
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.p2p.address import PeerAddress, is_dualstack, is_loopback, parse_port
@@ -33,8 +31,6 @@ ADDRESS_FILE = "address"
 KEY_FILE = "peer.key"
 MAX_SAVED_PEERS = 16  # from which a guest bootstraps
 
-_log = logging.getLogger(__name__)
-
 
 @dataclass(frozen=True, slots=True)
 class Host:
@@ -49,7 +45,6 @@ class Host:
         ipfs: Synchronous client of the Kubo RPC server. From asyncio code, call it with `asyncio.to_thread`.
         api: URL of the Kubo RPC server. It includes the server's secret, so never print it.
         address: Address that other peers can dial.
-        fetch: Fetches blocks into the store, from peers and from the Kubo daemon if there is one.
         reader: Downloads whole files from the same sources. Unlike a pin through `ipfs`, a download can be canceled.
     """
 
@@ -61,13 +56,16 @@ class Host:
     ipfs: IpfsClient
     api: str = field(repr=False)
     address: PeerAddress
-    fetch: TimedFetch
     reader: FetchingReader
 
     @property
     def peer_id(self) -> PeerId:
         """This host's peer ID."""
         return self.identity.peer_id
+
+    async def fetch(self, *cids: Cid, timeout: float | None = None) -> None:
+        """Fetch blocks from peers into the store, within `timeout` seconds. Raises ContentNotFoundError."""
+        await self.exchange.fetch(*cids, timeout=timeout)
 
     @classmethod
     @contextlib.asynccontextmanager
@@ -82,7 +80,6 @@ class Host:
         upload_limit: float | None = None,
         read_quota: Callable[[], int | None] = lambda: None,
         options: PeerOptions | None = None,
-        ipfs_api: str | None = None,
     ) -> AsyncIterator[Self]:
         """Run a host for the duration of an `async with` block.
 
@@ -96,23 +93,17 @@ class Host:
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
             read_quota: Returns the block store's current quota in bytes, or None for unlimited.
             options: How the node presents itself to peers.
-            ipfs_api: RPC address of a Kubo daemon to bridge to, or "" for none. The default is HYDRA_IPFS_API.
 
         Raises:
             InvalidAddressError: `listen` or a bootstrap address is malformed.
             PortUnavailableError: The listen address cannot be bound.
             IdentityFileUnusableError: The key file cannot be created or loaded.
             DirectoryBusyError: Another process is using `directory`.
-            StorageError: The block store or the RPC server cannot be opened, or `ipfs_api` is malformed.
+            StorageError: The block store or the RPC server cannot be opened.
         """
         entries = [PeerAddress.parse(text) for text in bootstrap]
         if guest:
             entries += _known_peers(directory)
-        if ipfs_api is None:
-            ipfs_api = os.environ.get("HYDRA_IPFS_API")
-        if ipfs_api and options and options.membership:
-            _log.warning("not using ipfs_api: Kubo would tell the IPFS network this hosted network's CIDs")
-            ipfs_api = ""
         state = directory / ("guest" if guest else "peer")
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
         if identity is None:
@@ -127,21 +118,14 @@ class Host:
             node = await stack.enter_async_context(starting)
             assert node.address is not None
 
-            # Serve the store to peers, and fetch what it lacks from them and from Kubo.
+            # Serve the store to peers, and fetch what it lacks from them.
             exchange = BlockExchange(node, store, upload_limit)
             node.relay.uploads = exchange.uploads  # relaying counts toward the upload limit
-            fetch: TimedFetch = exchange.fetch
-            fetch_leaves: FetchLeaves = exchange.fetch_leaves
-            if ipfs_api:
-                bridge = KuboBridge(ipfs_api, store, fetch, fetch_leaves)
-                stack.callback(bridge.close)
-                fetch = bridge.fetch
-                fetch_leaves = bridge.fetch_leaves
 
             # Serve the store to this machine's threads and processes.
-            rpc = await stack.enter_async_context(KuboRpcServer(store, fetch, fetch_leaves))
+            rpc = await stack.enter_async_context(KuboRpcServer(store, exchange.fetch, exchange.fetch_leaves))
             ipfs = stack.enter_context(IpfsClient(rpc.api, store=store))
-            reader = FetchingReader(store, fetch, fetch_leaves)
+            reader = FetchingReader(store, exchange.fetch, exchange.fetch_leaves)
 
             # The directory's own node also announces, repairs and cleans the store.
             if not guest:
@@ -151,7 +135,7 @@ class Host:
                 tasks.start(collect_garbage(store))
                 stack.enter_context(_published(directory / API_FILE, rpc.api))
                 stack.enter_context(_published(directory / ADDRESS_FILE, str(node.address)))
-            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, fetch, reader)
+            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, reader)
 
 
 def lock_directory(directory: Path, *, label: str) -> contextlib.AbstractContextManager[object]:

@@ -57,7 +57,7 @@ class Config(Options):
     A network that was joined by a link uses a subdirectory of its own.
     """
     ipfs_api: Annotated[str, NO_FLAG] = ""
-    """Multiaddr of a Kubo daemon's RPC API to bridge to."""
+    """Multiaddr of a Kubo daemon's RPC API, for `data publish` and `data fetch`."""
     max_fee: Annotated[str, NO_FLAG] = ""
     """Maximum fee of one transaction. Votes and reveals may cost ten times that. Default: "0.02 ETH"."""
     moderation: Annotated[str, NO_FLAG] = ""

@@ -236,7 +236,6 @@ class WalletNode:
             upload_limit=upload_limit and upload_limit * 1e6,
             read_quota=_follow_disk_limit(config.home),
             options=replace(options, membership=self.session.membership()),
-            ipfs_api=config.ipfs_api,
         )
         async with starting as host, contextlib.AsyncExitStack() as stack:
             if client is not None:

@@ -95,6 +95,15 @@ def publish(content: ContentArgument, client: Client, output: Output) -> None:
     output.event("published", f"{content} is pinned in Kubo", cid=content)
 
 
+def fetch(content: ContentArgument, client: Client, output: Output) -> None:
+    """Download content, such as a dataset, from IPFS through your Kubo daemon.
+
+    Example: hydra-node data fetch bafyrei...
+    """
+    client.storage.fetch(content)
+    output.event("fetched", f"{content} is pinned in this node", cid=content)
+
+
 def remove(content: ContentArgument, client: Client, output: Output) -> None:
     """Delete content. Blocks shared with other content are kept.
 

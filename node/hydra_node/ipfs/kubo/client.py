@@ -84,7 +84,6 @@ class IpfsClient:
         api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://[USER:PASSWORD@]127.0.0.1:5001").
         timeout: Seconds allowed without progress, so a transfer of any size completes while data keeps arriving.
             Fetched blocks stay in the store, so repeating a call resumes it. A method's `timeout` overrides it.
-        offline: Forbid a Kubo daemon to search its network for missing blocks.
         store: The embedded node's store, if the node runs in this process. Single blocks are then read from the store
             directly. A sandbox reads a model block by block, and a request takes far longer than the read.
 
@@ -93,13 +92,10 @@ class IpfsClient:
         ContentNotFoundError: From any request, if the local node works but no peer provided the content.
     """
 
-    def __init__(
-        self, api: str, *, timeout: float = DEFAULT_TIMEOUT, offline: bool = False, store: BlockStore | None = None
-    ) -> None:
+    def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT, store: BlockStore | None = None) -> None:
         self._store = store
         self.api = _multiaddr(api)  # without the password, so that errors can show it
         self._given = api
-        self._offline = offline
         self.timeout = timeout
         self._idle: list[Any] = []
         self._lock = threading.RLock()  # garbage collection can end an abandoned download at any point
@@ -301,8 +297,6 @@ class IpfsClient:
         query = dict(query or {})
         if not streamed:
             query["timeout"] = f"{seconds:.3f}s"
-        if self._offline:
-            query["offline"] = "true"
         return {"timeout": seconds + _TIMEOUT_MARGIN, "opts": query}
 
     @contextmanager

@@ -90,13 +90,10 @@ async def discover_peers(node: PeerNode, client: ChainClient) -> AsyncIterator[N
     addresses. The node also stays connected to the validators, so that they obtain its work even if Sybils hide its
     provider records.
     """
-    tasks = TaskOwner()
-    tasks.start(_discover(node, client))
-    tasks.start(_stay_connected(node, client))
-    try:
+    async with TaskOwner() as tasks:
+        tasks.start(_discover(node, client))
+        tasks.start(_stay_connected(node, client))
         yield
-    finally:
-        await tasks.close()
 
 
 async def _discover(node: PeerNode, client: ChainClient) -> None:
