@@ -31,7 +31,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.hosting import member_api, operator_api
-from hydra_node.hosting.network import DEFAULT_CREDITS
+from hydra_node.hosting.members import MEMBER_CREDITS
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.transport.handshake import client_context
 from hydra_node.roles.participant import membership
@@ -196,7 +196,7 @@ def test_a_whole_class_joins_at_once(host: Hosted) -> None:
         return chain.token.balance_of(wallet.for_host(link.host_key).address)
 
     with ThreadPoolExecutor(70) as pool:
-        assert list(pool.map(join, range(70))) == [DEFAULT_CREDITS * HYDRA] * 70
+        assert list(pool.map(join, range(70))) == [MEMBER_CREDITS * HYDRA] * 70
 
 
 def test_a_member_cannot_make_more_members_or_more_credits(host: Hosted, eve: Client) -> None:
@@ -207,7 +207,7 @@ def test_a_member_cannot_make_more_members_or_more_credits(host: Hosted, eve: Cl
     with pytest.raises(HydraError, match="only the host can invite"):
         eve.invite()
 
-    eve.transfer(DEFAULT_CREDITS, host.owner.address)
+    eve.transfer(MEMBER_CREDITS, host.owner.address)
     link = host.network.invite(uses=1)
     eve.join(link.link)
     assert eve.balance().tokens_wei == 0
@@ -231,7 +231,7 @@ def test_a_removed_member_gets_nothing(host: Hosted, tmp_path_factory: pytest.Te
             Client(Config(home=mallory.config.home, wallet=wallet), password=PASSWORD).join(invitation.link)
     page, _, code = invitation.page_link.partition("#class=")
     assert requests.post(f"{page}people", json={"code": code, "name": "Mallory", "consent": True}).status_code == 403
-    assert ann.balance().tokens_wei == DEFAULT_CREDITS * HYDRA
+    assert ann.balance().tokens_wei == MEMBER_CREDITS * HYDRA
 
 
 async def test_a_job_of_link_lists_is_declined_and_delays_no_other(host: Hosted, tmp_path: Path) -> None:

@@ -203,7 +203,6 @@ class HostedRehearsal(Rehearsal):
             await self.restore_backup()
         if self.client.history.find(events.Slashed) and not self.has_removed_the_cheat:
             await self.remove_the_cheat(job)
-        await self.friends.run(HOST, self.printed("hydra-node host grant"))  # which pays for the next job
         await self.check_status(job)
 
     async def restore_backup(self) -> None:

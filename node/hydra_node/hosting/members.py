@@ -8,11 +8,17 @@ from typing import Self
 import msgspec
 from msgspec.structs import replace
 
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.rpc.greeting import Refusal
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import fold_name
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.system.filesystem import read_shared, write_private
+
+MEMBER_CREDITS = 1_000_000
+"""A volunteer stakes half, which is five times the most that a job can ask for. The rest pays for over 200 jobs."""
+OWNER_CREDITS = 10_000_000_000
+"""Enough for millions of jobs, or for 50,000 campaigns of the largest size."""
 
 
 class HostService(StrEnum):
@@ -48,7 +54,7 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
-    """A secret that admits `uses_left` more wallets, each with `welcome_wei`, and `places` people on the page.
+    """A secret that admits `uses_left` more wallets, and `places` people on the page.
 
     An invitation that `is_for_owner` is the one with which `host start` admits the wallet of the host's owner.
     """
@@ -56,7 +62,6 @@ class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
     number: int
     secret: bytes
     uses_left: int
-    welcome_wei: int
     places: int = 0
     is_revoked: bool = False
     is_for_owner: bool = False
@@ -118,17 +123,11 @@ class MemberBook(msgspec.Struct, frozen=True):
         valid = (each for each in self.invitations if not each.is_revoked)
         return next((each for each in valid if hmac.compare_digest(shown, each.page_pass.encode())), None)
 
-    def invite(
-        self, secret: bytes, uses: int, welcome_wei: int, places: int = 0, *, is_for_owner: bool = False
-    ) -> Self:
+    def invite(self, secret: bytes, uses: int, places: int = 0, *, is_for_owner: bool = False) -> Self:
         """Add an invitation, which is then the last."""
+        number = len(self.invitations) + 1
         invitation = HostInvitation(
-            number=len(self.invitations) + 1,
-            secret=secret,
-            uses_left=uses,
-            welcome_wei=welcome_wei,
-            places=places,
-            is_for_owner=is_for_owner,
+            number=number, secret=secret, uses_left=uses, places=places, is_for_owner=is_for_owner
         )
         return replace(self, invitations=(*self.invitations, invitation))
 
@@ -156,7 +155,7 @@ class MemberBook(msgspec.Struct, frozen=True):
             name=_unique(name, {*HostService, *(fold_name(each.name) for each in others)}),
             key=key,
             account=account,
-            welcome_wei=invitation.welcome_wei,
+            welcome_wei=(OWNER_CREDITS if invitation.is_for_owner else MEMBER_CREDITS) * HYDRA_TOKEN.unit,
             invitation=invitation.number,
             may_sponsor=invitation.is_for_owner,
         )

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
@@ -35,11 +34,10 @@ from hydra_node.hosting import backup, cancellation, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
-from hydra_node.hosting.treasury import OPERATOR, Treasury, require_this_release
+from hydra_node.hosting.treasury import OPERATOR, require_this_release
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant import membership, networks
-from hydra_node.roles.participant.account import Amount, positive_amount
 from hydra_node.roles.participant.computers import ComputerState, describe_computers
 from hydra_node.roles.participant.join_link import InvitationLink
 from hydra_node.session import config as settings
@@ -52,11 +50,6 @@ from hydra_node.system.terminal import shell_command
 DEFAULT_USES = 50
 DEFAULT_PLACES = 50
 MAX_PLACES = 10_000
-DEFAULT_CREDITS = 1_000_000
-"""A volunteer stakes half, which is five times the most that a job can ask for. The rest pays for over 200 jobs."""
-MAX_CREDITS = 100_000_000  # so that the most members cannot empty the treasury
-OWNER_CREDITS = 10_000_000_000
-"""Enough for millions of jobs, or for 50,000 campaigns of the largest size."""
 START_SECONDS = 600.0
 _PAUSE_WORDING = "the chain's clock stands still until the validator is back"
 _AFTER_A_MOVE = (
@@ -227,7 +220,7 @@ class HostedNetwork:
             else:
                 self._join(state)
             if len(self._book().invitations) == 1:  # the owner's own
-                self._invite(DEFAULT_USES, DEFAULT_CREDITS, DEFAULT_PLACES)
+                self._invite(DEFAULT_USES, DEFAULT_PLACES)
             session.report(Busy("waiting for the organizer's page"))
             supervisor.poll(lambda: self._organizer_link() or self._state().organizer_failure, START_SECONDS)
         return self.status()
@@ -325,33 +318,14 @@ class HostedNetwork:
             )
         return members
 
-    def invite(
-        self,
-        uses: int = DEFAULT_USES,
-        credits: Amount = DEFAULT_CREDITS,  # noqa: A002  the name of the command's option
-        people: int = DEFAULT_PLACES,
-    ) -> InvitationLinks:
-        """Make an invitation that admits up to `uses` wallets, each with `credits` tokens, and `people` to the page."""
+    def invite(self, uses: int = DEFAULT_USES, people: int = DEFAULT_PLACES) -> InvitationLinks:
+        """Make an invitation that admits up to `uses` computers to the network, and `people` to the page."""
         self._require_running()
         if not 0 <= uses <= MAX_MEMBERS:
             raise InvalidOptionError(f"invalid --uses {uses}", expected=f"0 to {MAX_MEMBERS}")
         if not 0 <= people <= MAX_PLACES or not (uses or people):
             raise InvalidOptionError(f"invalid --people {people}", expected=f"{0 if uses else 1} to {MAX_PLACES}")
-        if positive_amount(credits, HYDRA_TOKEN) > MAX_CREDITS * HYDRA_TOKEN.unit:
-            remedy = "give more to a member with: hydra-node host grant NAME AMOUNT"
-            raise InvalidOptionError(f"invalid --credits {credits}", expected=f"at most {MAX_CREDITS}", remedy=remedy)
-        return self._links(self._invite(uses, credits, people), self.status().addresses)
-
-    def grant(self, member: str, amount: Amount) -> int:
-        """Give credits to the member with this name or address, and return them in wei."""
-        self._require_running()
-        wei = positive_amount(amount, HYDRA_TOKEN)
-        recipient = self._book().named(member)
-        if recipient.is_removed:
-            raise HydraError(f"{recipient.name} has been removed", remedy="to admit them again: hydra-node host invite")
-        self._session.report(Busy("waiting for the chain"))
-        Treasury.connect(self._folder).grant(self._deployment(), recipient.account, wei)
-        return wei
+        return self._links(self._invite(uses, people), self.status().addresses)
 
     def allow(self, member: str, *, may_sponsor: bool = True) -> None:
         """Let a member open jobs and campaigns. At first, only the host's owner may.
@@ -563,7 +537,7 @@ class HostedNetwork:
         session, host_key = self._session, self._folder.identity().public_key
         # The owner's key follows from the host's, so that a backup restores both, and the owner keeps their jobs.
         session.member_keys(host_key).create(session.wallet_name, self._folder.secret("wallet/owner"))
-        invitation = self._invite(1, OWNER_CREDITS, is_for_owner=True)
+        invitation = self._invite(1, is_for_owner=True)
         link = InvitationLink(host_key, invitation.secret, self._own_addresses(state))
         try:
             networks.enter_hosted(session, link, membership.choose_name(""))
@@ -628,9 +602,6 @@ class HostedNetwork:
     def _book(self) -> MemberBook:
         return MemberBook.load(self._folder.members_file)
 
-    def _deployment(self) -> Deployment:
-        return Deployment.load(self._folder.deployment_file)
-
     def _organizer_link(self) -> str:
         record = supervisor.find(self._folder.organizer_file, str)
         return record.details if record else ""
@@ -639,13 +610,13 @@ class HostedNetwork:
         """Return a connection to the chain whose history is current. It is kept until the host is started again."""
         pid = self._require_running()
         if pid not in self._chains:
-            self._chains = {pid: ChainClient(self._rpc(), self._deployment(), state_dir=self._folder.run_folder)}
+            deployment = Deployment.load(self._folder.deployment_file)
+            self._chains = {pid: ChainClient(self._rpc(), deployment, state_dir=self._folder.run_folder)}
         self._chains[pid].history.refresh()
         return self._chains[pid]
 
-    def _invite(self, uses: int, amount: Amount, places: int = 0, *, is_for_owner: bool = False) -> HostInvitation:
-        wei = positive_amount(amount, HYDRA_TOKEN)
-        number: int = self._rpc().request(operator_api.INVITE, uses, str(wei), places, is_for_owner)
+    def _invite(self, uses: int, places: int = 0, *, is_for_owner: bool = False) -> HostInvitation:
+        number: int = self._rpc().request(operator_api.INVITE, uses, places, is_for_owner)
         return self._book().invitations[number - 1]
 
     def _links(self, invitation: HostInvitation, addresses: tuple[str, ...]) -> InvitationLinks:

@@ -9,7 +9,7 @@ from hydra_node.roles.participant.computers import Computer
 STATE = "hydra_state"
 """Returns a `HostState`."""
 INVITE = "hydra_invite"
-"""Takes the uses, each newcomer's wei as a text, the places for people, and `is_for_owner`. Returns its number."""
+"""Takes the uses, the places for people, and `is_for_owner`. Returns its number."""
 ALLOW = "hydra_allow"
 """Takes a member's name or address, and whether the member may sponsor from now on."""
 REMOVE = "hydra_remove"

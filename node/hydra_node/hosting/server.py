@@ -131,7 +131,7 @@ class RunningHost:
 
         Meanwhile, cancel whatever a removed member has opened.
         """
-        funds = await asyncio.to_thread(Treasury.connect, self._folder)
+        funds = await asyncio.to_thread(Treasury, self._folder)
         deployment = await asyncio.to_thread(funds.deploy)
         self._contracts = (funds, deployment)
         book = self._book
@@ -298,9 +298,9 @@ class RunningHost:
         async def state() -> Any:
             return msgspec.to_builtins(self._state())
 
-        async def invite(uses: int, welcome_wei: str, places: int, is_for_owner: bool) -> int:
+        async def invite(uses: int, places: int, is_for_owner: bool) -> int:
             secret = secrets.token_bytes(greeting.INVITATION_SIZE)
-            self._change(partial(self._book.invite, secret, uses, int(welcome_wei), places, is_for_owner=is_for_owner))
+            self._change(partial(self._book.invite, secret, uses, places, is_for_owner=is_for_owner))
             return self._book.invitations[-1].number
 
         async def allow(name: str, may_sponsor: bool) -> None:

@@ -3,9 +3,6 @@
 It is also the contracts' operator; see `cancellation`.
 """
 
-from dataclasses import dataclass
-from typing import Self
-
 from eth_typing import Address
 from eth_utils.address import to_canonical_address
 
@@ -72,19 +69,13 @@ def wallet_of(folder: HostFolder) -> Wallet:
     return Wallet.from_key(folder.secret("treasury"))
 
 
-@dataclass(frozen=True, slots=True)
 class Treasury:
     """The treasury of the running network in `folder`. Its methods block, and amounts are in wei."""
 
-    folder: HostFolder
-    rpc: Rpc
-    sender: Sender
-
-    @classmethod
-    def connect(cls, folder: HostFolder) -> Self:
-        rpc = Rpc(folder.access(OPERATOR).url, chain_id=HOSTED_CHAIN)
-        outbox = private_directory(folder.path / "treasury")
-        return cls(folder, rpc, Sender(rpc, wallet_of(folder), outbox))
+    def __init__(self, folder: HostFolder) -> None:
+        self.folder = folder
+        self.rpc = Rpc(folder.access(OPERATOR).url, chain_id=HOSTED_CHAIN)
+        self.sender = Sender(self.rpc, wallet_of(folder), private_directory(folder.path / "treasury"))
 
     def deploy(self) -> Deployment:
         """Deploy the contracts unless the network has them. Raises HydraError if they are lost."""
@@ -111,6 +102,3 @@ class Treasury:
             if lacking_gas > 0 and not has_sent:
                 grants[member.account] = deploy.Funds(lacking_gas, member.welcome_wei)
         deploy.fund(self.sender, deployment, grants)
-
-    def grant(self, deployment: Deployment, account: str, wei: int) -> None:
-        deploy.fund(self.sender, deployment, {account: deploy.Funds(tokens=wei)})

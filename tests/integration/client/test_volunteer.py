@@ -17,6 +17,7 @@ from examples.demo.cluster import with_keys
 from hydra_node import Activity, Client, Config, HydraError, events
 from hydra_node.daemon import background
 from hydra_node.roles.participant import diagnostics
+from hydra_node.hosting.members import MEMBER_CREDITS
 from hydra_node.session import config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import Rank, processes
@@ -106,7 +107,7 @@ def reaches(client: Client, state: str, detail: str = "") -> Activity:
 def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     host: Hosted, home: Path, log_in: Callable[[], object], tmp_path: Path
 ) -> None:
-    start = ("start", host.network.invite(credits=1000).link, "--yes", "--at-login")
+    start = ("start", host.network.invite().link, "--yes", "--at-login")
     run_in(home, "config", "set", "cpu_limit", "0.02")  # so that the job outlasts the pause
     command(home, *start)
     client = Client(Config.load(home=home))
@@ -133,7 +134,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     run_in(home, "config", "set", "cpu_limit", "1")
     assert supervisor.poll(lambda: not client.volunteer.status().trainers[0].jobs, 400), client.volunteer.status()
     earned = json.loads(command(home, "status", "--json").splitlines()[-1])
-    assert earned["paid_wei"] == client.balance().tokens_wei == 60 * 64 * HYDRA // 1000
+    assert earned["paid_wei"] == client.balance().tokens_wei - MEMBER_CREDITS // 2 * HYDRA == 60 * 64 * HYDRA // 1000
     assert earned["pending_wei"] == 0
     assert " ERROR " not in client.volunteer.status().log.read_text()
 

@@ -19,7 +19,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.hosted_url import access_in
 from hydra_node.daemon import LOG_FILE, background
 from hydra_node.devnet.chains import free_port
-from hydra_node.hosting.network import DEFAULT_CREDITS
+from hydra_node.hosting.members import MEMBER_CREDITS
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 from tests.support.commands import run_in
@@ -44,7 +44,7 @@ def test_a_killed_host_resumes_with_its_options_its_links_and_its_clock(host: Ho
     link = host.network.status().invitations[0].link
     host.network.invite(uses=1)  # for one person, so it must not be printed in place of the group's link
     ann = host.member(tmp_path / "ann", "ann")
-    host.network.grant("ANN", 5)
+    host.owner.transfer(5, ann.address)
     rpc = ann.session.reader.rpc
     before, stopped_at = chain_time(rpc), time.monotonic()
     family = processes_of(host)
@@ -55,7 +55,7 @@ def test_a_killed_host_resumes_with_its_options_its_links_and_its_clock(host: Ho
     started = run_in(host.home, "host", "start", password=None, timeout=400)
     assert link in started.stdout and "█" in started.stdout, started.stderr
     outage = time.monotonic() - stopped_at
-    assert ann.balance().tokens_wei == (DEFAULT_CREDITS + 5) * HYDRA
+    assert ann.balance().tokens_wei == (MEMBER_CREDITS + 5) * HYDRA
     assert chain_time(rpc) - before < outage - 2
     assert access_in(host.owner.config.rpc).secret.hex() not in run_in(host.home, "config", "show").stdout
 

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from hydra_node.chain.rpc.hosted import HostAccess
 
 from hydra_node import Client, Config, HydraError
+from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import CorruptBlockError, StorageUnavailableError
 from hydra_node.ipfs.ipld.unixfs import cid_of

@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node.chain.rpc.greeting import Refusal
 from hydra_node.errors import HydraError
-from hydra_node.hosting.members import HostService, MemberBook
+from hydra_node.hosting.members import MEMBER_CREDITS, HostService, MemberBook
 from hydra_node.roles.participant.membership import is_valid_name
 
 OWN, CLASS, LATER = b"o" * 16, b"c" * 16, b"l" * 16
@@ -23,19 +23,20 @@ def admitted(book: MemberBook, secret: bytes, wallet: int, name: str = "ann") ->
 
 
 def test_an_invitation_admits_as_many_wallets_as_it_has_uses() -> None:
-    book = admitted(admitted(MemberBook().invite(CLASS, 2, 7), CLASS, 1), CLASS, 2, "ANN")
-    assert [(each.name, each.welcome_wei) for each in book.members] == [("ann", 7), ("ANN-2", 7)]
+    book = admitted(admitted(MemberBook().invite(CLASS, 2), CLASS, 1), CLASS, 2, "ANN")
+    wei = MEMBER_CREDITS * 10**18
+    assert [(each.name, each.welcome_wei) for each in book.members] == [("ann", wei), ("ANN-2", wei)]
     assert apply(book, CLASS, 3) is Refusal.USED_INVITATION
     assert apply(book, b"", 3) is apply(book, LATER, 3) is Refusal.INVALID_INVITATION
 
 
 def test_a_member_can_join_again_with_any_link_and_uses_up_nothing() -> None:
-    book = admitted(MemberBook().invite(CLASS, 1, 7), CLASS, 1).revoke(1).invite(LATER, 1, 7)
+    book = admitted(MemberBook().invite(CLASS, 1), CLASS, 1).revoke(1).invite(LATER, 1)
     assert apply(book, CLASS, 1) == apply(book, LATER, 1) == book
 
 
 def test_a_removed_member_cannot_return_with_its_link_even_in_a_new_wallet() -> None:
-    book = admitted(admitted(MemberBook().invite(CLASS, 30, 7), CLASS, 1, "eve"), CLASS, 2)
+    book = admitted(admitted(MemberBook().invite(CLASS, 30), CLASS, 1, "eve"), CLASS, 2)
     page_pass = book.invitations[0].page_pass
     assert book.with_page_pass(page_pass) and not book.with_page_pass("") and not book.with_page_pass("\ud800")
 
@@ -44,12 +45,12 @@ def test_a_removed_member_cannot_return_with_its_link_even_in_a_new_wallet() -> 
     assert apply(book, CLASS, 1) is Refusal.REMOVED
     assert apply(book, CLASS, 3) is Refusal.INVALID_INVITATION
     assert not book.with_page_pass(page_pass)
-    assert [each.name for each in admitted(book.invite(LATER, 1, 7), LATER, 1, "eve").current] == ["ann", "eve"]
+    assert [each.name for each in admitted(book.invite(LATER, 1), LATER, 1, "eve").current] == ["ann", "eve"]
 
 
 def test_only_the_owner_may_sponsor_until_it_allows_a_member_and_a_removal_ends_that() -> None:
-    book = admitted(MemberBook().invite(OWN, 1, 7, is_for_owner=True), OWN, 1, "teacher")
-    book = admitted(book.invite(CLASS, 5, 7), CLASS, 2, "eve")
+    book = admitted(MemberBook().invite(OWN, 1, is_for_owner=True), OWN, 1, "teacher")
+    book = admitted(book.invite(CLASS, 5), CLASS, 2, "eve")
     assert book.owner == book.named("teacher")
     assert [each.may_sponsor for each in book.members] == [True, False]
 
@@ -58,11 +59,11 @@ def test_only_the_owner_may_sponsor_until_it_allows_a_member_and_a_removal_ends_
     book = book.remove("eve")
     with pytest.raises(HydraError, match="has been removed"):
         book.allow("eve", may_sponsor=True)
-    assert not admitted(book.invite(LATER, 1, 7), LATER, 2, "eve").named("eve").may_sponsor
+    assert not admitted(book.invite(LATER, 1), LATER, 2, "eve").named("eve").may_sponsor
 
 
 def test_an_account_has_one_key_and_the_services_keep_their_names() -> None:
-    book = admitted(MemberBook().invite(CLASS, 5, 7), CLASS, 1, "Validator")
+    book = admitted(MemberBook().invite(CLASS, 5), CLASS, 1, "Validator")
     assert book.admit(CLASS, "twin", b"k" * 32, book.members[0].account) is Refusal.INVALID_INVITATION
     book = book.add_service(HostService.VALIDATOR, b"v" * 32, "0xv", 1)
     assert [each.name for each in book.members] == ["Validator-2", "validator"]
@@ -72,12 +73,12 @@ def test_an_account_has_one_key_and_the_services_keep_their_names() -> None:
 
 @pytest.mark.parametrize("twin", ["Zoë  Lee", "Zoe\u0308 Lee", "Zoë Lee\u3164", "Zoë\u034f Lee", "\uff3aoë Lee"])
 def test_a_name_that_looks_like_a_taken_one_gets_a_number(twin: str) -> None:
-    book = admitted(admitted(MemberBook().invite(CLASS, 5, 7), CLASS, 1, "Zoë Lee"), CLASS, 2, twin)
+    book = admitted(admitted(MemberBook().invite(CLASS, 5), CLASS, 1, "Zoë Lee"), CLASS, 2, twin)
     assert is_valid_name(twin) and book.members[1].name.endswith("-2")
 
 
 def test_a_book_survives_its_file_and_damage_is_named(tmp_path: Path) -> None:
-    book = admitted(MemberBook().invite(CLASS, 5, 20_000 * 10**18), CLASS, 1, "Zoë")
+    book = admitted(MemberBook().invite(CLASS, 5), CLASS, 1, "Zoë")
     book.save(tmp_path / "members.json")
     assert MemberBook.load(tmp_path / "members.json") == book
     (tmp_path / "members.json").write_bytes(b"{")

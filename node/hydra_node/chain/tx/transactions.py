@@ -26,7 +26,7 @@ def funding_remedy(chain_id: int, address: str, lacking: str, amount: str = "") 
     """Return how an account gets what it is `lacking`, such as "USDC", on this chain. A token `amount` may be known."""
     if chain_id == HOSTED_CHAIN:
         quoted = f'"{amount}"' if amount else "AMOUNT"
-        return f"ask the host to run: hydra-node host grant {address} {quoted}"
+        return f"ask the host to run: hydra-node transfer {quoted} --to {address}"
     if chain_id in LOCAL_CHAINS:
         option = f' --amount "{amount}"' if amount else ""
         return f"send it {lacking}; the devnet's operator can run: hydra-node devnet fund {address}{option}"

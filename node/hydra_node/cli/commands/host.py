@@ -15,7 +15,6 @@ from hydra_node.dashboard.launcher import open_in_browser
 from hydra_node.errors import InvalidOptionError
 from hydra_node.hosting.folder import HostOptions
 from hydra_node.hosting.network import (
-    DEFAULT_CREDITS,
     DEFAULT_PLACES,
     DEFAULT_USES,
     HostedNetwork,
@@ -98,7 +97,6 @@ def status(client: Client, output: Output) -> None:
 
 def invite(
     uses: Annotated[int, typer.Option(help="How many computers may join with the link.")] = DEFAULT_USES,
-    credits: Annotated[str, typer.Option(help="Credits for each of them.")] = str(DEFAULT_CREDITS),  # noqa: A002  names the option
     people: Annotated[int, typer.Option(help="How many people may join the page with it.")] = DEFAULT_PLACES,
     by_address: ByAddressOption = False,
     *,
@@ -109,21 +107,7 @@ def invite(
 
     Example: hydra-node host invite --uses 30
     """
-    _show_invitation(output, HostedNetwork(client).invite(uses, credits, people), by_address)
-
-
-def grant(
-    member: Annotated[str, typer.Argument(help="A member's name or address.")],
-    amount: Annotated[str, typer.Argument(help="How many credits.")],
-    client: Client,
-    output: Output,
-) -> None:
-    """Give credits to a member.
-
-    Example: hydra-node host grant ann 5000
-    """
-    wei = HostedNetwork(client).grant(member, amount)
-    output.event("granted", f"{HYDRA_TOKEN.format(wei, 'exact')} granted to {member}", member=member, amount_wei=wei)
+    _show_invitation(output, HostedNetwork(client).invite(uses, people), by_address)
 
 
 def allow(
