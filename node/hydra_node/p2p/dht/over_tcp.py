@@ -1,7 +1,4 @@
-"""The DHT for a node whose network blocks UDP.
-
-While no datagram arrives from the internet, the node repeats its requests over connections to the same addresses, since
-every peer uses one port number for UDP and TCP. It keeps sending datagrams too, so it notices when UDP works again.
+"""The DHT of a hosted network, whose requests travel on each peer's connection to the host.
 
 A hosted network uses no UDP, on which anybody could ask for the members' addresses. Its host holds all records.
 """
@@ -9,17 +6,13 @@ A hosted network uses no UDP, on which anybody could ask for the members' addres
 import asyncio
 import logging
 
-from cachetools import LRUCache
-
-from hydra_node.p2p.address import Endpoint, PeerAddress
 from hydra_node.p2p.dht.messages import Address
 from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
 from hydra_node.p2p.errors import PeerError, UnexpectedFrameError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.p2p.transport.manager import MAX_PEERS, Transport
-from hydra_node.p2p.transport.probe import probe
+from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.rate_limit import THIS_MACHINE
 
 log = logging.getLogger(__name__)
@@ -35,18 +28,11 @@ class DhtOverTcp:
         self._dht = dht
         self._transport = transport
         self._tasks = tasks
-        self._peers = LRUCache[Address, PeerId](MAX_PEERS)
         self._requests = asyncio.Semaphore(MAX_REQUESTS)
-        self._needed = False
 
-    def send(self, datagram: bytes, address: Address, is_repeat: bool) -> None:
-        """Send a request in the background. Until UDP has proved to be blocked, it gets the first attempt alone."""
-        if (is_repeat or self._needed) and not self._requests.locked():
-            self._tasks.start(self._request(datagram, address))
-
-    def send_to_host(self, host: PeerId, datagram: bytes, address: Address, is_repeat: bool) -> None:
-        """Send a request to a hosted network's `host`, in the background."""
-        if not is_repeat and not self._requests.locked():
+    def send(self, host: PeerId, datagram: bytes, address: Address) -> None:
+        """Send a request to the network's `host`, in the background."""
+        if not self._requests.locked():
             self._tasks.start(self._ask_host(host, datagram, address))
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
@@ -54,8 +40,8 @@ class DhtOverTcp:
         host = self._transport.host_of(sender)
         # The host's own validator announces every file that it keeps, so it must not count as a member would.
         subnet = host if host in THIS_MACHINE else self._transport.owner_of(sender)
-        if not subnet:  # a relay hides it, except on a hosted network, where the DHT's limits apply to members
-            raise UnexpectedFrameError("DHT requests need a direct connection")
+        if not subnet:  # the DHT's limits apply to members, so the sender must belong to one
+            raise UnexpectedFrameError("only members may send DHT requests")
         return Message(self._dht.answer(message.body, subnet))
 
     async def _ask_host(self, host: PeerId, datagram: bytes, address: Address) -> None:
@@ -69,21 +55,4 @@ class DhtOverTcp:
             except PeerError as error:
                 log.debug("a DHT request to the host failed: %s", error)
                 return
-        self._dht.receive(response.body, address)
-
-    async def _request(self, datagram: bytes, address: Address) -> None:
-        try:
-            async with self._requests:
-                # A contact has only the hash of its peer ID. The DHT checks that against the signed response.
-                peer_id = self._peers.get(address) or (await probe(Endpoint(*address), None)).peer_id
-                self._peers[address] = peer_id
-                connection = await self._transport.connect(peer_id, [PeerAddress(*address, peer_id)])
-                response = await connection.request(PROTOCOL, Message(datagram), REQUEST_SECONDS)
-        except PeerError as error:
-            self._peers.pop(address, None)
-            log.debug("a DHT request over TCP failed: %s", error)
-            return
-        if not self._needed and not self._dht.hears_udp:
-            self._needed = True
-            log.warning("UDP is blocked on the way to %s; finding peers over TCP instead", Endpoint(*address))
         self._dht.receive(response.body, address)

@@ -38,7 +38,7 @@ from hydra_node.p2p.dht.records import (
 )
 from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
 from hydra_node.p2p.errors import InvalidDhtRecordError, PeerError, PortUnavailableError
-from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.peerstore import read_state, save_state
@@ -385,19 +385,11 @@ class Dht:
         """The contacts in the routing table."""
         return self._table.contacts()
 
-    @property
-    def hears_udp(self) -> bool:
-        """Whether a datagram has recently arrived from the internet."""
-        return self._protocol.hears_udp
-
-    def fall_back_to(self, transport: Transport, tasks: TaskOwner) -> None:
-        """Use TCP connections whenever UDP is blocked or the network is hosted, and serve the peers that do so."""
-        fallback = over_tcp.DhtOverTcp(self._protocol, transport, tasks)
-        transport.handlers[over_tcp.PROTOCOL] = fallback.serve
-        self._protocol.send_over_tcp = fallback.send
-        if transport.admission is not None:
-            self._protocol.send_over_tcp = partial(fallback.send_to_host, transport.admission.membership.host)
-            self._protocol.uses_udp = False
+    def connect_through(self, host: PeerId, transport: Transport, tasks: TaskOwner) -> None:
+        """Use the connection to a hosted network's `host` instead of UDP. Call this before `open`."""
+        channel = over_tcp.DhtOverTcp(self._protocol, transport, tasks)
+        transport.handlers[over_tcp.PROTOCOL] = channel.serve
+        self._protocol.send_over_tcp = partial(channel.send, host)
 
     async def wait_first_attempt(self) -> None:
         """Wait until the first bootstrap attempt finishes, successfully or not."""
@@ -477,7 +469,7 @@ class Dht:
             self._saved, self._sequence = load_state(self._state_file)
         async with contextlib.AsyncExitStack() as stack:
             try:
-                if self._protocol.uses_udp:
+                if self._protocol.send_over_tcp is None:
                     await stack.enter_async_context(udp.listening(self._protocol, host, port))
             except OSError as error:
                 raise PortUnavailableError.from_os_error(error, "UDP", host, port) from error

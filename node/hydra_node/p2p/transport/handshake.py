@@ -61,13 +61,13 @@ class TlsStream:
         return cls(reader, asyncio.StreamWriter(transport, protocol, reader, loop), relay)
 
     @classmethod
-    async def connect(cls, sock: socket.socket, expected: PeerId | None, relay: PeerId | None = None) -> Self:
-        """Start TLS as the client of the peer `expected`, or of any peer. Raises OSError or WrongPeerError."""
+    async def connect(cls, sock: socket.socket, expected: PeerId, relay: PeerId | None = None) -> Self:
+        """Start TLS as the client of the peer `expected`. Raises OSError or WrongPeerError."""
         streams = await asyncio.open_connection(sock=sock, ssl=client_context(), server_hostname="", limit=_READ_BUFFER)
         tls = cls(*streams, relay)
         try:
-            found = tls.peer_id
-            if expected is not None and found != expected:
+            found = _owner_of(tls.certificate)
+            if found != expected:
                 raise WrongPeerError(f"another peer answered: {found}", expected=expected)
         except WrongPeerError:
             tls.abort()
@@ -88,11 +88,6 @@ class TlsStream:
         """The remote IP address, or "" for a relayed connection."""
         remote = self.remote
         return remote.host if remote else ""
-
-    @property
-    def peer_id(self) -> PeerId:
-        """The server's identity, on the client's side. Raises WrongPeerError if its certificate is not a peer's."""
-        return _owner_of(self.certificate)
 
     @property
     def certificate(self) -> bytes:

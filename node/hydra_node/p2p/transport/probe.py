@@ -1,4 +1,4 @@
-"""Visit a peer's port without completing the handshake, to learn who is there and how it sees this node."""
+"""Visit a peer's port without completing the handshake, to learn whether it is there and how it sees this node."""
 
 import asyncio
 import contextlib
@@ -19,24 +19,22 @@ class Probe:
     """What a peer tells every caller.
 
     Attributes:
-        peer_id: The peer's authenticated ID.
         observed: This machine's address as the peer sees it.
         clock_offset: Seconds by which the peer's clock is ahead of this machine's.
     """
 
-    peer_id: PeerId
     observed: Endpoint
     clock_offset: float
 
 
-async def probe(endpoint: Endpoint, expected: PeerId | None) -> Probe:
-    """Visit the peer `expected`, or any peer if it is None. Raises PeerUnreachableError, which names the cause."""
+async def probe(endpoint: Endpoint, expected: PeerId) -> Probe:
+    """Visit the peer `expected`. Raises PeerUnreachableError, which names the cause."""
     async with probing(endpoint, expected) as result:
         return result
 
 
 @contextlib.asynccontextmanager
-async def probing(endpoint: Endpoint, expected: PeerId | None, source: Endpoint | None = None) -> AsyncIterator[Probe]:
+async def probing(endpoint: Endpoint, expected: PeerId, source: Endpoint | None = None) -> AsyncIterator[Probe]:
     """Like `probe`, but call from the port `source`, and stay connected within the context."""
     with contextlib.ExitStack() as stack:
         try:
@@ -50,7 +48,7 @@ async def probing(endpoint: Endpoint, expected: PeerId | None, source: Endpoint 
             raise PeerUnreachableError(f"{endpoint}: {_explain(error)}") from error
         if challenge.observed is None or not is_unicast_ip(challenge.observed.host):
             raise PeerUnreachableError(f"{endpoint}: the peer reported an invalid address")
-        yield Probe(tls.peer_id, challenge.observed, challenge.time - time.time())
+        yield Probe(challenge.observed, challenge.time - time.time())
 
 
 def _explain(error: PeerError | OSError) -> str:
