@@ -232,7 +232,7 @@ async def _garbage_collection(attack: _Attack) -> None:
     await attack.send(attack.job(attack.dataset(attack.directory(folders))))
     store = attack.victim.store
     for walk in (store.gc, store.incomplete_pins):
-        await attack.send(partial(asyncio.to_thread, walk), size=store.usage().size)
+        await attack.send(partial(asyncio.to_thread, walk), size=store.used_bytes())
 
 
 @_case("file: nodes with a million fields, and tiny chunks")

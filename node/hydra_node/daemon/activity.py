@@ -51,7 +51,6 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         state: "stopped", "waiting", "preparing", "training" or "paused".
         detail: What exactly it is doing, or why it is not training.
         limits: The limits in force, in words and by subject.
-        disk_limit: The disk space that the trainer may fill, in GB.
         jobs: Its unfinished jobs, by number.
         messages: Its latest messages with their Unix times, oldest first.
         pid: Its process, which is registered in `folder` while it runs.
@@ -63,7 +62,6 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     state: TrainerState = TrainerState.PREPARING
     detail: str = "starting"
     limits: dict[str, str] | None = None
-    disk_limit: float = 0.0
     jobs: dict[int, JobActivity] = {}
     messages: tuple[tuple[int, str], ...] = ()
 

@@ -8,23 +8,19 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from typing import NoReturn
 
-from cachetools import TTLCache
 from msgspec.structs import replace
 
 from hydra_node.daemon import pause
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
 from hydra_node.events import Event, Notice, Step, Topic
-from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.tasks import in_background
 from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
-from hydra_node.runner.disk import trainer_quota
 from hydra_node.session.config import InvalidConfigError, LimitSource
 from hydra_node.session.limits import Limits
 from hydra_node.system import power
 
 CHECK_SECONDS = 2.0
-DISK_SECONDS = 600.0  # for which the reported disk limit may be old, since the default takes a walk over the files
 ON_BATTERY = "the computer is on battery power"
 _FOR_THE_HOST = {pause.Pause().reason: "paused by its owner", ON_BATTERY: "on battery", " (the setting busy_limit)": ""}
 """The words of a pause's reason that address the computer's owner, and what a host is told in their place."""
@@ -56,13 +52,10 @@ class Governor:
 
     Args:
         source: Where the limits are read at every check.
-        store: The node's block store, whose quota is reported.
         activity: The trainer's first report.
     """
 
-    def __init__(self, source: LimitSource, store: BlockStore, activity: Activity) -> None:
-        self._store = store
-        self._disk_limits = TTLCache[int | None, float](1, DISK_SECONDS)
+    def __init__(self, source: LimitSource, activity: Activity) -> None:
         self._source = source
         self._limits = source.defaults
         self._pause_reason = ""
@@ -138,20 +131,13 @@ class Governor:
         restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
         self._pause_reason = str(asked or restricted or self._owner_demand())
 
-        report = replace(self._activity, limits=self._limits.describe(), disk_limit=self._disk_limit())
+        report = replace(self._activity, limits=self._limits.describe())
         if self._pause_reason and report.state is TrainerState.TRAINING:
             report = replace(report, detail=f"about to pause, because {self._pause_reason}")
         elif self._pause_reason:
             report = replace(report, state=TrainerState.PAUSED, detail=self._pause_reason)
         self._publish(report)
         return self._limits
-
-    def _disk_limit(self) -> float:
-        quota = self._store.quota
-        gigabytes = self._disk_limits.get(quota)
-        if gigabytes is None:
-            gigabytes = self._disk_limits[quota] = trainer_quota(self._store) / 1e9
-        return gigabytes
 
     def _owner_demand(self) -> str:
         if self._limits.busy_limit == 1:

@@ -1,6 +1,5 @@
 """A trainer as a client starts it: its options, its stake, and a line of progress for its owner."""
 
-import os
 import time
 from dataclasses import dataclass, replace
 from functools import partial
@@ -55,7 +54,6 @@ def start(
     session: Session, options: TrainerOptions, limits: LimitSource, stake: Amount, min_pay: Amount
 ) -> Operation[None]:
     """Complete the options with their amounts, and start the trainer. See `Client.train`."""
-    _require_one_process()
     if options.follow and options.job_id:
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
     confinement.warn_of_shortfall(session.note, confinement.Reach.of(options.worker.device))
@@ -92,7 +90,7 @@ async def train_within(
     report: Listener,
 ) -> None:
     """Train under the owner's changing limits, and publish the activity for the owner and for any host."""
-    governor = Governor(limits, host.store, Activity.starting(limits.home, session.wallet_name, host.directory))
+    governor = Governor(limits, Activity.starting(limits.home, session.wallet_name, host.directory))
     governed = replace(options, pause_reason=lambda: options.pause_reason() or governor.current_pause_reason())
     lines = ProgressLines(report, client.currency)
 
@@ -153,14 +151,3 @@ def _warn_if_unfunded(session: Session, client: ChainClient, planned_stake: int)
         usual = client.currency.format(usual_stake(client), "exact")
         remedy = f"restart with --stake {terminal.quote(usual)}"
         session.note(f"warning: this wallet has too little stake to join a job; {remedy}")
-
-
-def _require_one_process() -> None:
-    """Raise InvalidOptionError under a launcher such as torchrun, whose ranks would all train with one wallet."""
-    ranks = os.environ.get("WORLD_SIZE", "1")
-    if ranks != "1":
-        raise InvalidOptionError(
-            f"stake-and-train was started as one of several processes (WORLD_SIZE={ranks})",
-            expected="one process per wallet",
-            remedy="without torchrun, start one trainer per GPU, each with its own --wallet and --device opencl:N",
-        )

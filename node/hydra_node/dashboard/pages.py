@@ -36,7 +36,7 @@ from hydra_node.roles.sponsor.jobs.records import load_record
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
 MAX_GROUPS = 100
-_TRAINER_FIELDS = ("wallet", "state", "detail", "limits", "disk_limit", "messages")
+_TRAINER_FIELDS = ("wallet", "state", "detail", "limits", "messages")
 
 
 def overview(view: ChainView) -> dict[str, Any]:

@@ -13,7 +13,11 @@ run/              logs, locks and the record of the process, which no backup nee
 """
 
 import hmac
+import os
 import re
+import shutil
+import zipfile
+import zlib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
@@ -27,7 +31,7 @@ from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.address import is_name, is_unicast_ip
 from hydra_node.p2p.host import parse_listen
 from hydra_node.p2p.identity import Identity
-from hydra_node.system.filesystem import private_directory, read_shared, write_private
+from hydra_node.system import filesystem
 from hydra_node.system.options import COMMON, Flag, Options
 
 LOOPBACK = "127.0.0.1"
@@ -114,7 +118,7 @@ class HostFolder:
         """Return the saved options, or the defaults. Raises HydraError if their file is damaged."""
         file = self.path / "settings.json"
         try:
-            return msgspec.json.decode(read_shared(file), type=HostOptions)
+            return msgspec.json.decode(filesystem.read_shared(file), type=HostOptions)
         except FileNotFoundError:
             return HostOptions()
         except (msgspec.DecodeError, RecursionError) as error:
@@ -122,4 +126,44 @@ class HostFolder:
             raise HydraError(f"{file} is corrupt ({error})", remedy=remedy) from None
 
     def save_options(self, options: HostOptions) -> None:
-        write_private(private_directory(self.path) / "settings.json", msgspec.json.encode(options))
+        filesystem.write_private(
+            filesystem.private_directory(self.path) / "settings.json", msgspec.json.encode(options)
+        )
+
+
+def write_backup(folder: HostFolder, file: Path) -> None:
+    """Save a stopped network. The file appears only when it is complete, and only its owner can read it."""
+    with filesystem.scratch_folder(".hydra-", file.parent) as scratch:
+        partial = scratch / file.name
+        partial.touch(mode=0o600)
+        with partial.open("r+b") as output:
+            with zipfile.ZipFile(
+                output, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False
+            ) as archive:
+                for path in sorted(folder.path.rglob("*")):
+                    if path.is_file() and not path.is_relative_to(folder.run_folder):
+                        archive.write(path, path.relative_to(folder.path))
+            output.flush()
+            os.fsync(output.fileno())
+        filesystem.replace(partial, file)
+
+
+def restore_backup(file: Path, folder: HostFolder) -> None:
+    """Unpack a backup into a folder that holds no network. Raises HydraError, and then changes nothing."""
+    parent = filesystem.private_directory(folder.path.parent)
+    with filesystem.scratch_folder(".hydra-", parent) as scratch:
+        unpacked = HostFolder(filesystem.private_directory(scratch / "host"))
+        try:
+            with zipfile.ZipFile(file) as archive:
+                needed = sum(entry.file_size for entry in archive.infolist())
+                if needed > shutil.disk_usage(parent).free:
+                    raise HydraError(f"the backup needs {needed / 1e9:.1f} GB in {parent}", remedy="free some space")
+                archive.extractall(unpacked.path)
+        except (OSError, zipfile.BadZipFile, zlib.error) as error:
+            raise HydraError(f"cannot restore {file} ({error})", expected="a file from `host backup`") from None
+        if not (unpacked.key_file.exists() and unpacked.deployment_file.exists()):
+            raise HydraError(f"{file} holds no network", expected="a file from `host backup`")
+        for path in unpacked.path.rglob("*"):
+            path.chmod(0o700 if path.is_dir() else 0o600)
+        filesystem.remove(folder.path)
+        filesystem.replace(unpacked.path, folder.path)

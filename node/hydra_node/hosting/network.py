@@ -30,8 +30,8 @@ from hydra_node.events import Busy
 from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.translation import Translation
-from hydra_node.hosting import backup, cancellation, operator_api, reach
-from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
+from hydra_node.hosting import cancellation, operator_api, reach
+from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions, restore_backup, write_backup
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
 from hydra_node.hosting.treasury import OPERATOR, require_this_release
@@ -385,7 +385,7 @@ class HostedNetwork:
             self._session.report(Busy("waiting for the backup"))
             was_running = supervisor.stop(self._folder.record_file)
             try:
-                backup.write(self._folder, path)
+                write_backup(self._folder, path)
             finally:
                 if was_running:
                     self._launch()
@@ -466,7 +466,7 @@ class HostedNetwork:
             remedy = f"move {self._folder.path} away; if the network runs, first stop it with: hydra-node host stop"
             raise HydraError("this home already hosts a network", remedy=remedy)
         self._session.report(Busy("waiting for the backup to be unpacked"))
-        backup.restore(file, self._folder)
+        restore_backup(file, self._folder)
         self._session.note(
             "warning: whoever you have removed since this backup is back, and revoked or replaced links work again; "
             "see `hydra-node host status` and `hydra-node people list`, and repeat what you did"

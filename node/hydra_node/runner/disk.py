@@ -40,7 +40,7 @@ class Inputs(NamedTuple):
 
 def usage(store: BlockStore) -> int:
     """Return the bytes that count against the quota. Blocking."""
-    size = store.usage().size
+    size = store.used_bytes()
     for file in (store.directory.parent / "training").rglob("*"):
         with contextlib.suppress(FileNotFoundError, PermissionError):  # a running job is deleting it
             size += file.stat().st_size if file.is_file() else 0

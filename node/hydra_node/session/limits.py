@@ -105,5 +105,6 @@ class Limits(Options):
             "other programs": when_busy if self.busy_limit < 1 else "keep training",
             "processor": processor,
             "memory": f"{self.memory_limit:,.0f} MB",
+            "disk": f"{self.disk_limit:g} GB" if self.disk_limit else "half of the free space",
             "upload": f"{upload}; at most {STRANGER_UPLOAD_LIMIT:g} MB/s of files to strangers",
         }

@@ -187,15 +187,6 @@ def test_unknown_chain_backend_is_rejected(tmp_path: Path) -> None:
     assert_error(subprocess.run(demo, cwd=ROOT, capture_output=True, text=True, check=False), "dogechain", "embedded")
 
 
-@pytest.mark.parametrize("rank", ["0", "1"])
-def test_a_paid_trainer_refuses_to_be_one_of_several_ranks(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rank: str
-) -> None:
-    monkeypatch.setenv("WORLD_SIZE", "2")
-    monkeypatch.setenv("RANK", rank)
-    assert_error(run_in(tmp_path, "stake-and-train", "--yes"), "WORLD_SIZE=2", "one trainer per GPU")
-
-
 def test_missing_network_suggests_devnet_up(tmp_path: Path) -> None:
     assert_error(run_in(tmp_path, "job", "list"), "hydra-node devnet up")
 

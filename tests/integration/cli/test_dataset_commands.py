@@ -69,7 +69,7 @@ def test_pull_and_remove(tmp_path: Path, dataset: str) -> None:
     loaded = datasets.load_dataset(str(tmp_path / "folder"), split="train", cache_dir=str(tmp_path / "cache"))
     assert list(loaded["y"]) == [1, 1, 2] and "0x" + "2" * 40 not in (tmp_path / "folder" / "README.md").read_text()
 
-    used = BlockStore(tmp_path / "nodes" / "me" / "store").usage().size
+    used = BlockStore(tmp_path / "nodes" / "me" / "store").used_bytes()
     assert run_json(tmp_path, "data", "remove", dataset)[0]["size"] == used > 0
 
 

@@ -30,6 +30,7 @@ from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, UnixfsKind
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import MAX_CONNECTIONS, KuboRpcServer
 from tests.support.ipfs.files import import_file, import_with_wrapped_leaves
+from tests.support.ipfs.integrity import count_blocks
 from tests.support.ipfs.server import serving
 
 
@@ -366,7 +367,7 @@ def test_malformed_uploads_are_rejected(server, caplog, body):
 def test_oversized_or_undecodable_block_is_not_stored(client, store, codec, size, text):
     with pytest.raises(StorageError, match=text):
         client.put_block(Cid.of(codec, bytes(size)), bytes(size))
-    assert store.usage().blocks == 0
+    assert count_blocks(store) == 0
 
 
 def test_full_disk_and_exceeded_quota_are_reported(client, store, monkeypatch):
@@ -377,7 +378,7 @@ def test_full_disk_and_exceeded_quota_are_reported(client, store, monkeypatch):
         patched.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))))
         with pytest.raises(StorageError, match="No space left"):
             client.add(b"little")
-    assert store.usage().blocks == 0
+    assert count_blocks(store) == 0
     assert list((store.directory / "tmp").iterdir()) == []
     client.add(b"little")
 
@@ -394,7 +395,7 @@ def test_aborted_upload_stores_nothing(store, server):
     # The server handles the disconnect before it responds to the next request.
     with IpfsClient(server.api) as client:
         client.add(b"other")
-    assert store.usage().blocks == 1
+    assert count_blocks(store) == 1
     assert store.pins() == {Cid.of(Multicodec.RAW, b"other")}
 
 

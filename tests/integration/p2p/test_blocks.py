@@ -21,6 +21,7 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
 from tests.support.ipfs.files import export_file, import_file
+from tests.support.ipfs.integrity import count_blocks
 from tests.support.p2p.peers import address_of, peer, until
 
 FILE = os.urandom(3 * 1024 * 1024 + 17)
@@ -233,7 +234,7 @@ async def test_tagged_file_is_provided_until_its_last_tag_is_discarded(tmp_path:
         tags.discard(a.store, "job 1".__eq__)
         assert await asyncio.to_thread(b.ipfs.cat, file) == FILE
         tags.discard(a.store, "job 2".__eq__)
-        assert a.store.usage().blocks == 0
+        assert count_blocks(a.store) == 0
 
 
 async def test_a_host_keeps_its_identity_and_blocks(tmp_path: Path) -> None:

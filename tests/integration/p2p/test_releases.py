@@ -1,7 +1,5 @@
 """Peers of different releases name each other's, and exchange only blocks."""
 
-import logging
-
 import pytest
 
 from hydra_node.p2p.errors import PeerUnreachableError
@@ -11,9 +9,7 @@ from tests.support.p2p.peers import address_of, echo, peer
 
 
 @pytest.mark.parametrize(("theirs", "advice"), [("99.0.0", "upgrade this computer"), ("", "its operator must upgrade")])
-async def test_a_peer_of_another_release_is_named(
-    theirs: str, advice: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_peer_of_another_release_is_named(theirs: str, advice: str, monkeypatch: pytest.MonkeyPatch) -> None:
     write = handshake.write
 
     def write_as_other_release(tls: handshake.TlsStream, part: handshake.Part) -> None:
@@ -29,5 +25,3 @@ async def test_a_peer_of_another_release_is_named(
         with pytest.raises(PeerUnreachableError, match=advice):
             await node.request(other.peer_id, "echo/1")
         assert (await node.request(other.peer_id, BLOCKS_PROTOCOL, b"block")).body == b"block"
-    (warning,) = (each.getMessage() for each in caplog.records if each.levelno == logging.WARNING)
-    assert advice in warning

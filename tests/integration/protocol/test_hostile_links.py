@@ -19,6 +19,7 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.job_files import pin, pin_inputs, pin_result
 from tests.support.ipfs.hostile import COLUMNS, Forger
+from tests.support.ipfs.integrity import count_blocks
 
 
 @dataclass
@@ -67,7 +68,7 @@ async def test_lists_of_links_are_refused_before_any_of_them_is_fetched(scene: S
     assert not store.has(links)
     assert not store.pins()
     store.gc()
-    assert store.usage().blocks == 0
+    assert count_blocks(store) == 0
 
 
 async def test_a_job_may_not_take_much_more_than_it_declares(scene: Scene) -> None:
@@ -110,4 +111,4 @@ async def test_a_file_of_tiny_chunks_is_refused_at_its_root(scene: Scene, monkey
         root = writer.finish().cid
     with pytest.raises(TooLargeError, match="tiny blocks"):
         await asyncio.to_thread(scene.victim.ipfs.cat, root)
-    assert scene.victim.store.usage().blocks == 1
+    assert count_blocks(scene.victim.store) == 1

@@ -55,7 +55,7 @@ async def test_the_largest_report_is_fetched_and_its_root_alone_pays(hosts: tupl
 
     pin_permanently(validator.store, [cid])
     tags.discard(validator.store, lambda name: name.startswith("inputs/"))
-    assert validator.store.usage().size < MAX_BLOCK_BYTES
+    assert validator.store.used_bytes() < MAX_BLOCK_BYTES
     assert RewardTree.from_document(JOB, dag.decode(validator.store.get(cid)), tree.root).total == tree.total
 
 

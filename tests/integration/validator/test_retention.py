@@ -116,7 +116,7 @@ async def test_jobs_that_fit_only_one_at_a_time_are_not_both_accepted(world: Wor
         other, store, job_id = (await open_campaign(world, job.host)).id, services.host.store, job.job.job_id
         await TrainingJudge(services, job_id).assess()
         await services.watch.until(lambda: services.watch.find(JobOpened, job_id=other))
-        quota = store.usage().size + 10**6
+        quota = store.used_bytes() + 10**6
         store.read_quota = lambda: quota
         retention.reserve(services, job_id, 600_000)
         with pytest.raises(UnsuitableJobError, match="other jobs"):

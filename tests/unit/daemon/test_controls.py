@@ -19,7 +19,6 @@ from hydra_node.daemon.activity import Activity, TrainerState
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.daemon.training import limit_source
 from hydra_node.events import Joined, Notice, Topic
-from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 from hydra_node.runner import disk
 from hydra_node.session import config
@@ -124,7 +123,7 @@ async def test_a_running_trainer_follows_its_owner(
 ) -> None:
     monkeypatch.setattr(governor, "CHECK_SECONDS", 0.01)
     first = Activity.starting(tmp_path, "me", tmp_path)
-    trainer = governor.Governor(LimitSource(tmp_path), BlockStore(tmp_path / "store"), first)
+    trainer = governor.Governor(LimitSource(tmp_path), first)
     applied = asyncio.Queue[Limits]()
 
     async def until(condition: Callable[[Limits], object]) -> None:

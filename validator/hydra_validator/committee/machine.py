@@ -22,7 +22,7 @@ def check_machine(limits: Limits, store: BlockStore) -> None:
     """Raise MachineTooSmallError unless a job at the ceilings fits. Space that `store` occupies counts as usable."""
     for name, present, nominal in (
         ("memory", psutil.virtual_memory().total, limits.max_memory_bytes),
-        ("disk space", free_disk(store) + store.usage().size, limits.max_disk_bytes),
+        ("disk space", free_disk(store) + store.used_bytes(), limits.max_disk_bytes),
     ):
         needed = USABLE_SHARE * nominal
         if present < needed:
@@ -37,7 +37,7 @@ def free_disk(store: BlockStore) -> int:
     """Return the bytes that the disk and the quota leave for new blocks."""
     free = shutil.disk_usage(store.directory).free
     quota = store.quota
-    return free if quota is None else min(free, quota - store.usage().size)
+    return free if quota is None else min(free, quota - store.used_bytes())
 
 
 def is_own_failure(error: BaseException) -> bool:

@@ -2,7 +2,7 @@
 
 import { command } from "./api.js";
 import { buttonBar, facts, h, hint, panel, paragraph, show, tile, tileList, update } from "./dom.js";
-import { amount, capitalized, count, isHosted, size, when } from "./format.js";
+import { amount, capitalized, count, isHosted, when } from "./format.js";
 import { volunteerButton } from "./people.js";
 import { button } from "./tasks.js";
 
@@ -36,13 +36,13 @@ function totals(page) {
   );
 }
 
-function details({ limits, disk_limit: diskLimit, messages }) {
+function details({ limits, messages }) {
   const pairs = Object.entries(limits).map(([subject, limit]) => [capitalized(subject), limit]);
   const lines = messages.map(([time, text]) => [when(time, true), capitalized(text)]).reverse();
   return h(
     "div",
     { class: "columns" },
-    panel("Limits", facts(...pairs, ["Disk", size(diskLimit * 1e9)]), advice("To change them, see", "config show")),
+    panel("Limits", facts(...pairs), advice("To change them, see", "config show")),
     panel("Latest messages", facts(...lines)),
   );
 }

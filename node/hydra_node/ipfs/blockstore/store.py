@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple
 
 from filelock import FileLock, Timeout
 
@@ -46,13 +45,6 @@ _HEX_BYTE = "[0-9a-f][0-9a-f]"
 _log = logging.getLogger(__name__)
 
 
-class Usage(NamedTuple):
-    """A number of blocks and their total size in bytes."""
-
-    blocks: int
-    size: int
-
-
 _parse_name = lru_cache(65_536)(Cid.parse)  # the pins are listed again and again, and each submission has one
 
 
@@ -74,7 +66,7 @@ class BlockStore:
         self._quarantine = self.directory / "quarantine"
         self._tmp = self.directory / "tmp"
         self._pins = self.directory / "pins"
-        self._measured: dict[Path, tuple[float, Usage]] = {}
+        self._measured: dict[Path, tuple[float, int]] = {}
         try:
             for part in (self._blocks, self._quarantine, self._tmp, self._pins):
                 part.mkdir(parents=True, exist_ok=True)
@@ -120,7 +112,7 @@ class BlockStore:
         quota = self.quota
         if quota is None:
             return
-        used = self.usage().size
+        used = self.used_bytes()
         new = sum(len(data) for path, data in files.items() if not path.exists())
         if new and used + new > quota:
             raise QuotaExceededError(
@@ -175,26 +167,24 @@ class BlockStore:
         except FileNotFoundError as error:
             raise BlockNotFoundError(f"block {cid} is not in {self.directory}") from error
 
-    def usage(self) -> Usage:
-        """Return the number of stored blocks and their total size in bytes."""
-        folders = [self._usage_of(folder) for folder in self._blocks.glob(_HEX_BYTE)]
-        return Usage(sum(each.blocks for each in folders), sum(each.size for each in folders))
+    def used_bytes(self) -> int:
+        """Return the total size of the stored blocks."""
+        return sum(map(self._bytes_in, self._blocks.glob(_HEX_BYTE)))
 
-    def _usage_of(self, folder: Path) -> Usage:
+    def _bytes_in(self, folder: Path) -> int:
         """Measure one folder of blocks, unless its mtime shows that no process has changed it since the last time."""
         modified = folder.stat().st_mtime
-        measured_at, usage = self._measured.get(folder, (None, Usage(0, 0)))
+        measured_at, size = self._measured.get(folder, (None, 0))
         if measured_at == modified:
-            return usage
+            return size
         settled = time.time() - modified > _MTIME_RESOLUTION_SECONDS  # or a further change could get the same mtime
-        sizes = []
+        size = 0
         for path in folder.glob(_HEX_BYTE * DIGEST_BYTES):
             with contextlib.suppress(FileNotFoundError):  # removed concurrently
-                sizes.append(path.stat().st_size)
-        usage = Usage(len(sizes), sum(sizes))
+                size += path.stat().st_size
         if settled:
-            self._measured[folder] = (modified, usage)
-        return usage
+            self._measured[folder] = (modified, size)
+        return size
 
     @property
     def quota(self) -> int | None:

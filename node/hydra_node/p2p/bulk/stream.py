@@ -144,10 +144,10 @@ _MAX_UNSENT = 128 * 1024
 class Ticket(msgspec.Struct, frozen=True, array_like=True):
     """A single-use credential for a bulk connection, issued over the authenticated control connection.
 
-    Only the two peers know the secret. `plain` connections are unencrypted. Port 0 tells the sender not to dial.
+    Only the two peers know the secret. `plain` connections are unencrypted.
     """
 
-    port: Annotated[int, msgspec.Meta(ge=0, lt=65536)]
+    port: Annotated[int, msgspec.Meta(ge=1, lt=65536)]
     number: Annotated[bytes, msgspec.Meta(min_length=NUMBER_SIZE, max_length=NUMBER_SIZE)]
     secret: Annotated[bytes, msgspec.Meta(min_length=KEY_SIZE, max_length=KEY_SIZE)]
     plain: bool

@@ -33,7 +33,6 @@ import msgspec
 from cachetools import FIFOCache
 
 from hydra_node.errors import HydraError
-from hydra_node.p2p.address import is_public
 from hydra_node.p2p.bulk.stream import (
     NUMBER_SIZE,
     PROOF_SIZE,
@@ -301,8 +300,6 @@ class BulkTransport:
         host = self._node.remote_host(peer)
         if not host:
             raise PeerUnreachableError("the peer is not directly connected")
-        if not ticket.port:
-            raise PeerUnreachableError("the peer is behind a router")
         dial = partial(BulkSender.dial, host, ticket, DIAL_TIMEOUT, connect_timeout)
         return await asyncio.get_running_loop().run_in_executor(channel.thread, dial)
 
@@ -330,9 +327,7 @@ class BulkTransport:
 
     async def _issue_ticket(self, peer: PeerId, message: Message) -> Message:
         accepts_plain = decode_body(bool, message.body)
-        # The router would drop the dial silently, and the first payload would wait for the timeout.
-        blocked = self._node.reachability.is_behind_router and is_public(self._node.remote_host(peer))
-        ticket = new_ticket(0 if blocked else self._port, plain=accepts_plain and self._plain)
+        ticket = new_ticket(self._port, plain=accepts_plain and self._plain)
         self._tickets[ticket.number] = (peer, ticket.bind(peer, self._node.peer_id))
         return Message(msgspec.msgpack.encode(ticket))
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.p2p.address import is_unicast_ip, resolve_host
-from hydra_node.p2p.dht import over_tcp, udp
+from hydra_node.p2p.dht import udp
 from hydra_node.p2p.dht.messages import Address, Contact, Response
 from hydra_node.p2p.dht.records import (
     CLOCK_SKEW,
@@ -37,11 +37,13 @@ from hydra_node.p2p.dht.records import (
     newest,
 )
 from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
-from hydra_node.p2p.errors import InvalidDhtRecordError, PeerError, PortUnavailableError
+from hydra_node.p2p.errors import InvalidDhtRecordError, PeerError, PortUnavailableError, UnexpectedFrameError
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
+from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.peerstore import read_state, save_state
+from hydra_node.p2p.transport.rate_limit import THIS_MACHINE
 
 log = logging.getLogger(__name__)
 
@@ -315,6 +317,51 @@ class Bootstrapper:
         await asyncio.gather(*(self._protocol.ping(contact.address) for contact in unknown))
 
 
+TCP_PROTOCOL = "dht/1"
+MAX_TCP_REQUESTS = 64
+
+
+class DhtOverTcp:
+    """Client and server of `dht/1`, whose request and response each hold one datagram.
+
+    A hosted network uses this instead of UDP, on which anybody could ask for the members' addresses. Its host is the
+    only node of the DHT, and holds all records.
+    """
+
+    def __init__(self, dht: DhtProtocol, transport: Transport, tasks: TaskOwner) -> None:
+        self._dht = dht
+        self._transport = transport
+        self._tasks = tasks
+        self._requests = asyncio.Semaphore(MAX_TCP_REQUESTS)
+
+    def send(self, host: PeerId, datagram: bytes, address: Address) -> None:
+        """Send a request to the network's `host`, in the background."""
+        if not self._requests.locked():
+            self._tasks.start(self._ask_host(host, datagram, address))
+
+    async def serve(self, sender: PeerId, message: Message) -> Message:
+        """Answer a request. Raises PeerError."""
+        host = self._transport.host_of(sender)
+        # The host's own validator announces every file that it keeps, so it must not count as a member would.
+        subnet = host if host in THIS_MACHINE else self._transport.owner_of(sender)
+        if not subnet:  # the DHT's limits apply to members, so the sender must belong to one
+            raise UnexpectedFrameError("only members may send DHT requests")
+        return Message(self._dht.answer(message.body, subnet))
+
+    async def _ask_host(self, host: PeerId, datagram: bytes, address: Address) -> None:
+        async with self._requests:
+            await self._transport.wait_connected(host, REQUEST_SECONDS)
+            connection = self._transport.connection(host)
+            if connection is None:
+                return
+            try:
+                response = await connection.request(TCP_PROTOCOL, Message(datagram), REQUEST_SECONDS)
+            except PeerError as error:
+                log.debug("a DHT request to the host failed: %s", error)
+                return
+        self._dht.receive(response.body, address)
+
+
 STATE_FILE = "dht.json"
 MAX_FOUND = 512
 MAX_LOADED_CONTACTS = 64
@@ -387,8 +434,8 @@ class Dht:
 
     def connect_through(self, host: PeerId, transport: Transport, tasks: TaskOwner) -> None:
         """Use the connection to a hosted network's `host` instead of UDP. Call this before `open`."""
-        channel = over_tcp.DhtOverTcp(self._protocol, transport, tasks)
-        transport.handlers[over_tcp.PROTOCOL] = channel.serve
+        channel = DhtOverTcp(self._protocol, transport, tasks)
+        transport.handlers[TCP_PROTOCOL] = channel.serve
         self._protocol.send_over_tcp = partial(channel.send, host)
 
     async def wait_first_attempt(self) -> None:

@@ -31,11 +31,6 @@ class Hole:
     local: Endpoint
     external: Endpoint
 
-    @property
-    def keeps_port(self) -> bool:
-        """Whether the router has kept the port number. One that has not may be a symmetric NAT."""
-        return self.local.port == self.external.port
-
     async def punch(self, remote: Endpoint) -> socket.socket:
         """Connect to a peer that is dialing this hole at the same time. Raises TimeoutError."""
         async with asyncio.timeout(PUNCH_SECONDS):

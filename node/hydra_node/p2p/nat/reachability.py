@@ -115,12 +115,6 @@ class Reachability:
         """The endpoints at which observers have reached this node."""
         return _confirmed(self.reports)
 
-    @property
-    def is_behind_router(self) -> bool:
-        """Whether peers on the internet are known to reach at most the mapped port of this machine."""
-        refused = any(is_public(report.at.host) for report in self.reports) and not self.confirmed
-        return refused or self.mapping.external_port is not None
-
     def own_addresses(self) -> list[PeerAddress]:
         """Return the addresses that the node knows without asking. They change when a laptop changes networks."""
         hosts = [self._advertise] if self._advertise else local_hosts(self._bound.host)
@@ -200,7 +194,8 @@ class Reachability:
         claimed = self._advertise or ""
         announces_router = is_public(claimed) and claimed not in local_hosts(self._bound.host) and not self.confirmed
         on_internet = [report for report in self.reports if is_public(report.at.host)]
-        is_needed = self.is_behind_router or announces_router or _is_anyone_refused(on_internet)
+        is_refused = (bool(on_internet) and not self.confirmed) or _is_anyone_refused(on_internet)
+        is_needed = is_refused or announces_router or self.mapping.external_port is not None
         if is_loopback(self._bound.host) or not is_needed:
             return False
         before = self.mapping.external_port

@@ -113,8 +113,9 @@ class Upgrader:
             try:
                 sock = await hole.punch(remote)
             except TimeoutError:
-                suspect = "the peer's router" if hole.keeps_port else "this machine's router"
-                raise PeerUnreachableError(f"hole punching failed, so {suspect} may be a symmetric NAT") from None
+                raise PeerUnreachableError(
+                    "hole punching failed, so one of the routers may be a symmetric NAT"
+                ) from None
             await self._transport.move_to_socket(connection, sock)
 
     async def _redial(self, connection: Connection) -> None:

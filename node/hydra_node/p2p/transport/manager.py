@@ -91,7 +91,6 @@ class Transport:
         self._locks: weakref.WeakValueDictionary[PeerId, asyncio.Lock] = weakref.WeakValueDictionary()
         self._backoff = Backoff()
         self._handshake_rate = RateLimit()
-        self._warned_of: set[bool] = set()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
         self.addresses: list[PeerAddress] = []
         self.on_relayed: Callable[[Connection], Coroutine[Any, Any, None]] | None = None
@@ -298,7 +297,6 @@ class Transport:
             self._drop(self._connections[peer_id], "the peer reconnected")
         connection = Connection(tls, peer_id, nonce, dialed, handlers=self.handlers, tasks=self._tasks)
         connection.release = version
-        self._warn_of_release(connection)
         self._connections[peer_id] = connection
         if self.admission is not None:
             self.admission.connected(peer_id, member_pass)
@@ -313,14 +311,6 @@ class Transport:
         if dialed and connection.relay and self.on_relayed:
             upgrading = self._tasks.start(self.on_relayed(connection))
             receiving.add_done_callback(lambda _: upgrading.cancel())
-
-    def _warn_of_release(self, connection: Connection) -> None:
-        """Warn once of older peers and once of newer ones. Anybody can claim any number of releases."""
-        theirs = connection.release
-        is_older = not theirs or release.is_older(theirs)
-        if not release.is_compatible(theirs) and is_older not in self._warned_of:
-            self._warned_of.add(is_older)
-            log.warning("%s", release.mismatch(f"peer {connection.peer_id}", theirs))
 
     def _drop(self, connection: Connection, why: str) -> None:
         connection.abort(why)

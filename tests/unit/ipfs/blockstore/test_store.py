@@ -12,7 +12,7 @@ from hydra_node.ipfs.errors import BlockNotFoundError, CorruptBlockError, NotPin
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from tests.support.ipfs.files import export_file, import_file
-from tests.support.ipfs.integrity import corrupt_blocks
+from tests.support.ipfs.integrity import corrupt_blocks, count_blocks
 from tests.support.ipfs.known_content import CHUNK, content
 
 
@@ -75,9 +75,9 @@ def test_interrupted_discard_can_be_resumed(store, monkeypatch):
             patched.setattr(Path, "unlink", unlink)
             with contextlib.suppress(KeyboardInterrupt):
                 store.discard(cid)
-        assert store.usage().blocks > 0
+        assert count_blocks(store) > 0
         store.discard(cid)
-        assert store.usage().blocks == 0
+        assert count_blocks(store) == 0
 
 
 def test_corrupt_content_can_be_discarded(store):
@@ -98,7 +98,7 @@ def test_two_incomplete_pins_can_both_be_discarded(store):
     store.discard(second)
     assert store.pins() == set()
     store.gc()
-    assert store.usage().blocks == 0
+    assert count_blocks(store) == 0
 
 
 def test_blocks_persist_after_reopening(store):
@@ -168,7 +168,7 @@ def test_unrelated_files_are_ignored(store):
         (store.directory / folder / ".DS_Store").write_bytes(b"notes")
     assert store.pins() == {cid}
     assert (corrupt_blocks(store), store.incomplete_pins()) == ([], [])
-    assert store.usage().blocks == 3
+    assert count_blocks(store) == 3
     assert store.gc() == []
 
 
@@ -226,7 +226,7 @@ def test_gc_aborts_when_a_pinned_dag_is_unreadable(store):
     with pytest.raises(StorageError, match="incomplete"):
         store.gc()
     assert store.has(loose)
-    assert store.usage().blocks == 3
+    assert count_blocks(store) == 3
 
 
 def test_a_pin_needs_all_blocks(store):
@@ -254,7 +254,7 @@ def test_a_write_past_the_quota_changes_nothing(tmp_path):
     with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
         store.put_all({_raw(data): data for data in (b"small", b"x" * CHUNK, b"y")})
     assert list((tmp_path / "tmp").iterdir()) == []
-    assert store.usage().size == 5
+    assert store.used_bytes() == 5
     assert store.pins() == set()
     _put(store, b"12345")
     _put(BlockStore(tmp_path), b"x" * CHUNK)  # by another process

@@ -248,7 +248,7 @@ async def test_a_full_disk_burns_no_bond(job: RecordedJob) -> None:
     job.restart()
     job.accuse_file(job.add(b"evidence"))
     store = job.resources.services.host.store
-    quota = store.usage().size + 100_000
+    quota = store.used_bytes() + 100_000
     store.read_quota = lambda: quota
     round_ = await job.open_round()
     await round_.gather()
