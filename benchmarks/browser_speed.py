@@ -29,7 +29,7 @@ from harness.browser_engine import Brand, BrowserEngine, browser_engine
 from harness.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
 from harness.offline import offline_ipfs
 from harness.planning import plan_request
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.inputs import open_program, open_samples

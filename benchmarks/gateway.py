@@ -25,7 +25,7 @@ import numpy as np
 from benchmarks.support import result
 from harness.virtual_phones import Device, VirtualGateway, account_of, invite
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import Gradient, empty_trace
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.pay.ledger import BrowserLedger, WageTerms

@@ -28,10 +28,10 @@ from benchmarks.support import result
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine import frozen, profiler
+from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.program import MAX_OPERATIONS, load_program
+from hydra_node.compute.engine.program import MAX_OPERATIONS, describe_frozen, frozen_stream_bytes, load_program
 from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.system.filesystem import folder_on_disk
@@ -94,7 +94,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
 
     parameters = sum(tensor.size for tensor in traced.trainable.values())
     operations = plan.graphs[options.tokens].gradient.operations
-    stored_bytes = frozen.stream_bytes(frozen.describe(traced.frozen, plan.encodings))
+    stored_bytes = frozen_stream_bytes(describe_frozen(traced.frozen, plan.encodings))
     print(
         f"plan: frozen weights of {stored_bytes / 1e9:.2f} GB ({', '.join(sorted(set(plan.encodings.values())))})",
         "cached" if plan.cache_weights else "not cached",

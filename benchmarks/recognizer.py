@@ -33,8 +33,9 @@ import transformers
 
 from benchmarks.support import result
 from harness import recognizers
+from harness.error_rates import character_error, word_error
 from harness.recognizers import Recognizer
-from hydra_node.evaluation.transcripts import character_error, repeats_itself, word_error
+from hydra_node.evaluation.transcripts import repeats_itself
 from hydra_node.system import allocator
 
 MODE = result.Mode.LOCAL

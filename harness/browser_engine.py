@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 import psutil
 
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute.download import Download
 from hydra_node.gateway.protocol import encode_micro_batch

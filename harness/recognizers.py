@@ -23,8 +23,8 @@ import torch
 import transformers
 from torch.nn.utils.rnn import pad_sequence
 
+from harness.error_rates import character_error
 from hydra_node.datasets import audio
-from hydra_node.evaluation.transcripts import character_error
 from hydra_node.models.exported import recognizer
 from hydra_node.models.recipe import SPEECH_MODEL
 

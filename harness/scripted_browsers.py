@@ -19,7 +19,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import RemoteGradient

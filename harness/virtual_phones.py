@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions

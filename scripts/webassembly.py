@@ -30,7 +30,7 @@ _EXACT = Path(exact.__file__).parent
 SOURCES = [
     Path(__file__),
     *(_EXACT / f"{name}.py" for name in ("constants", "graph", "weights")),
-    *(_EXACT / f"fused/{name}.py" for name in ("functions", "instructions", "kernels", "machine", "simd", "bytecode")),
+    *(_EXACT / f"fused/{name}.py" for name in ("functions", "instructions", "kernels", "machine", "simd")),
 ]
 
 _TRIPLE = "wasm32-unknown-unknown"

@@ -13,7 +13,7 @@ from harness.scripted_browsers import ScriptedBrowser
 from harness.virtual_phones import invite
 from hydra_node.chain.bindings.events import JobOpened, TrainerBanned, TrainerJoined
 from hydra_node.chain.contracts import actions
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.p2p.tasks import in_background

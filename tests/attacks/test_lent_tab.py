@@ -12,7 +12,7 @@ import pytest
 from harness.scripted_browsers import ScriptedBrowser
 from harness.scripted_person import PageRefusedError, ScriptedPerson
 from hydra_node import JobRequest, PaymentOptions, TrainingOptions
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets.readers import ReadOptions

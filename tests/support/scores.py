@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from hydra_node.evaluation import groups
 from hydra_node.evaluation.metrics import Metric, Prediction
 from hydra_node.evaluation.results import Slice
-from hydra_node.evaluation.slices import score_slices
+from hydra_node.evaluation.statistics import score_slices
 
 
 def summarize(

@@ -13,7 +13,6 @@ from hydra_node.datasets.columns import abbreviate
 from hydra_node.evaluation import groups, statistics
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict, gives_one_answer
 from hydra_node.evaluation.results import Assessment, Baseline, Example, Slice, Validation
-from hydra_node.evaluation.slices import score_slices
 
 TOLERATED_LOSS = 0.02
 """How much worse than the baseline an exported model may really be: in accuracy, or as a share of an error."""
@@ -94,7 +93,7 @@ def _score_voices(
 ) -> list[Slice]:
     """Return `Assessment.voices` for the scored `rows`, given the name of each held-out row's speaker."""
     parts = groups.divide(rows, (), [groups.by_name("speaker", names)] if any(names) else [])
-    overall, *speakers = score_slices(
+    overall, *speakers = statistics.score_slices(
         Metric.CHARACTER_ERROR, parts, trained, reference, variance_factor=variance_factor
     )
     return [overall, *sorted(speakers, key=lambda each: -each.score.value)]
@@ -105,7 +104,7 @@ def _score_classes(
 ) -> list[Slice]:
     """Return `Assessment.classes` for the scored `rows`."""
     parts = groups.divide(rows, groups.by_name("class", [each.truth for each in trained]), [])
-    _, *classes = score_slices(Metric.ACCURACY, parts, trained, reference, variance_factor=variance_factor)
+    _, *classes = statistics.score_slices(Metric.ACCURACY, parts, trained, reference, variance_factor=variance_factor)
     return sorted(classes, key=lambda each: each.score.value)
 
 

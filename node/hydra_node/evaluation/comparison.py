@@ -14,7 +14,6 @@ from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
 from hydra_node.evaluation.results import MIN_ROWS, Outcome
-from hydra_node.evaluation.slices import score_slices
 from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import InvalidRequestError
@@ -129,7 +128,7 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, reference: _Run | N
     contender = run.contender
     before = reference.predictions if reference else ()
     copies = statistics.design_effect(run.rows.keys)
-    overall, *slices = score_slices(run.metric, parts, run.predictions, before, variance_factor=copies)
+    overall, *slices = statistics.score_slices(run.metric, parts, run.predictions, before, variance_factor=copies)
     slices.sort(key=lambda each: (run.metric.sign * each.score.value, -each.rows, each.name))
     large = [each for each in slices if each.rows >= MIN_ROWS]
     scored = [run.predictions[row] for row in parts[0].rows]

@@ -7,7 +7,6 @@ cuts a Gujarati or Hindi word into its consonants, and hides every wrong vowel o
 
 import re
 import unicodedata
-from collections.abc import Sequence
 from typing import NamedTuple
 
 import jiwer
@@ -83,26 +82,6 @@ def repeats_itself(reference: str, hypothesis: str) -> bool:
     said = normalize(reference)
     runs = (match[0].strip() for match in _REPETITION.finditer(normalize(hypothesis)))
     return any(len(run) >= _MIN_LOOP_CHARACTERS and run not in said for run in runs)
-
-
-def word_error(references: Sequence[str], hypotheses: Sequence[str]) -> float:
-    """Return the word error rate of a model's transcripts, the `hypotheses`, given the true ones, the `references`.
-
-    The rate is the number of substituted, missing and inserted words for each true word, so it can exceed 1.
-    """
-    return _rate([count_word_errors(*pair) for pair in zip(references, hypotheses, strict=True)])
-
-
-def character_error(references: Sequence[str], hypotheses: Sequence[str]) -> float:
-    """Return the character error rate of a model's transcripts, the `hypotheses`, given the true `references`.
-
-    The rate is the number of substituted, missing and inserted characters for each true one, so it can exceed 1.
-    """
-    return _rate([count_character_errors(*pair) for pair in zip(references, hypotheses, strict=True)])
-
-
-def _rate(counts: Sequence[Errors]) -> float:
-    return sum(each.errors for each in counts) / max(1, sum(each.length for each in counts))
 
 
 def _is_unspaced(character: str) -> bool:

@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 
 from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import Gradient
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.optim.optimizers import Vector

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from hydra_node.compute.engine import profiler, tab_memory
+from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, Bucket, sample_bytes
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.inputs import open_samples
@@ -145,6 +145,6 @@ def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], 
 
 def _check_tab(program: Program, note: Note) -> None:
     """Tell the sponsor if a job for browsers excludes phones. Raises UnsupportedModelError if no browser fits it."""
-    needed = tab_memory.plan_tab(program).nbytes
-    if needed > tab_memory.PHONE_BYTES:
+    needed = profiler.plan_tab(program).nbytes
+    if needed > profiler.PHONE_TAB_BYTES:
         note(f"a browser needs about {needed / 1e9:.2f} GB for this job, which excludes phones with little memory")

@@ -16,8 +16,7 @@ import torch
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.layout import MicroBatch
-from hydra_node.compute.engine.manifest import cut
+from hydra_node.compute.engine.manifest import MicroBatch, cut
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import tracing

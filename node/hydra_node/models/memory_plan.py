@@ -11,9 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.engine.profiler import executor_bytes, vector_bytes
-from hydra_node.compute.engine.program import Graphs
+from hydra_node.compute.engine.program import Graphs, describe_frozen, frozen_stream_bytes
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.recomputation import with_recomputation
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, lossless_encoding
@@ -75,7 +74,7 @@ def candidate_plans(graphs: Mapping[int, Graphs], frozen: Mapping[str, Frozen]) 
         frozen: The frozen weights and the graphs' constants, by input name.
     """
     encodings = _choose_encodings(graphs, frozen)
-    stored_bytes = frozen_files.stream_bytes(frozen_files.describe(frozen, encodings))
+    stored_bytes = frozen_stream_bytes(describe_frozen(frozen, encodings))
 
     def make_plan(graphs: Mapping[int, Graphs], recomputed: frozenset[int], *, caches: bool = False) -> MemoryPlan:
         running_bytes = executor_bytes([graph for pair in graphs.values() for graph in pair], encodings, caches)

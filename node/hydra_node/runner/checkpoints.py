@@ -21,7 +21,7 @@ from hydra_node.ipfs.disk import atomic_write
 from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
-    from hydra_node.compute.engine.layout import ProgramLayout
+    from hydra_node.compute.engine.manifest import ProgramLayout
     from hydra_node.compute.engine.state import TrainState
     from hydra_node.compute.optim.optimizers import Vector
 

@@ -38,7 +38,7 @@ from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import InvalidPlanError
-from hydra_node.compute.engine.layout import ProgramLayout
+from hydra_node.compute.engine.manifest import ProgramLayout
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.errors import HydraError

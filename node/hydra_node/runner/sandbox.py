@@ -23,7 +23,7 @@ from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.kernels import compile_kernels
-from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
+from hydra_node.compute.engine.manifest import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.model import Gradient, Model, spare_memory
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU, cancellation_check

@@ -12,8 +12,7 @@ from typing import NamedTuple
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.layout import MicroBatch
-from hydra_node.compute.engine.manifest import ProgramManifest
+from hydra_node.compute.engine.manifest import MicroBatch, ProgramManifest
 from hydra_node.compute.engine.model import FlatModel, Gradient, load_executor
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.throttle import Throttle

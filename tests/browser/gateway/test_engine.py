@@ -11,7 +11,7 @@ import pytest
 
 from harness.browser_engine import Brand, BrowserEngine, PageError, browser_engine
 from harness.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, add_gradients
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.constants import LEVELS

@@ -16,7 +16,7 @@ from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
 from hydra_node.compute.exact.execution import CPU, DeviceError
 from hydra_node.compute.exact.fused import planner
-from hydra_node.compute.exact.opencl import source
+from hydra_node.compute.exact.opencl import renderer
 from hydra_node.compute.exact.weights import Encoding, encode
 from hydra_node.roles.participant import diagnostics
 from tests.support.exact import architectures, opencl
@@ -169,7 +169,7 @@ def test_doctor_gives_each_device_its_verdict(monkeypatch):
         assert "passes the self-test" in finding.found and "multiply-adds/s" in finding.found
 
         self_test.check.cache_clear()
-        monkeypatch.setattr(source, "BUILD_OPTIONS", source.BUILD_OPTIONS + " -cl-fast-relaxed-math")
+        monkeypatch.setattr(renderer, "BUILD_OPTIONS", renderer.BUILD_OPTIONS + " -cl-fast-relaxed-math")
         (finding,) = diagnostics.check_devices()
         assert "will not be used" in finding.found and "fails the arithmetic self-test" in finding.found
         assert not finding.problem

@@ -16,9 +16,9 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from harness.data import SPOKEN_DIGITS
+from harness.error_rates import word_error
 from hydra_node.datasets import audio
 from hydra_node.devnet.chains import free_port
-from hydra_node.evaluation.transcripts import word_error
 from hydra_node.hosting.folder import HostFolder, HostOptions
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD, run_in

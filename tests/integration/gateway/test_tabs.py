@@ -13,7 +13,7 @@ import pytest
 from harness.scripted_browsers import JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
 from harness.scripted_person import PageRefusedError, ScriptedPerson
 from hydra_node import Computer, ComputerState
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.events import Joined, Notice, Topic
 from hydra_node.gateway.compute import routes, tabs

@@ -10,7 +10,7 @@ from hydra_node.evaluation import groups, outcome_text
 from hydra_node.evaluation.holdout import HoldoutRows
 from hydra_node.evaluation.metrics import Metric, Prediction, Verdict
 from hydra_node.evaluation.results import Outcome
-from hydra_node.evaluation.slices import score_slices
+from hydra_node.evaluation.statistics import score_slices
 from hydra_node.roles.sponsor.jobs import records
 from tests.support.scores import summarize
 

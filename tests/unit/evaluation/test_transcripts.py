@@ -2,7 +2,8 @@
 
 import pytest
 
-from hydra_node.evaluation.transcripts import count_character_errors, count_word_errors, repeats_itself, word_error
+from harness.error_rates import word_error
+from hydra_node.evaluation.transcripts import count_character_errors, count_word_errors, repeats_itself
 
 
 @pytest.mark.parametrize(

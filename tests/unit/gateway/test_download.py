@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from hydra_node.compute.engine import tab_memory
+from hydra_node.compute.engine import profiler
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.compute.exact.weights import Encoding, encode
 from hydra_node.errors import UnsupportedModelError
@@ -40,8 +40,8 @@ def test_graphs_share_one_copy_of_a_weight_in_its_own_encoding(encoding):
 
 def test_a_job_that_fits_no_browser_is_refused(monkeypatch):
     program = browser_job.program()
-    too_little = tab_memory.plan_tab(program).nbytes - 1
-    monkeypatch.setattr(tab_memory, "PHONE_BYTES", too_little)
-    monkeypatch.setattr(tab_memory, "MAX_BYTES", too_little)
+    too_little = profiler.plan_tab(program).nbytes - 1
+    monkeypatch.setattr(profiler, "PHONE_TAB_BYTES", too_little)
+    monkeypatch.setattr(profiler, "MAX_TAB_BYTES", too_little)
     with pytest.raises(UnsupportedModelError, match="a browser would need"):
         prepare_download(program)

@@ -10,7 +10,7 @@ import transformers
 
 from harness.browser_jobs import random_samples
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.engine import frozen, profiler
+from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
@@ -103,7 +103,7 @@ def test_a_refusal_advises_no_memory_above_the_networks_ceiling():
 
 
 def test_jobs_on_one_base_model_store_the_same_weights(tmp_path, monkeypatch):
-    monkeypatch.setattr(frozen, "FILE_BYTES", 1 << 20)
+    monkeypatch.setattr("hydra_node.compute.engine.program.FROZEN_FILE_BYTES", 1 << 20)
     contents = []
     for program in (traced(), traced(rank=2, buckets=(16,))):
         folder = tmp_path / str(len(contents))

@@ -106,9 +106,6 @@ class Samples(SampleSource):
             return np.zeros(len(self), np.int64)
         return self.lengths
 
-    def read_all(self) -> Samples:
-        return self
-
     def take(self, indices: Indices) -> Samples:
         tensors = {name: tensor[indices] for name, tensor in self.tensors.items()}
         keys = None if self.keys is None else self.keys[indices]

@@ -11,7 +11,7 @@ from blake3 import blake3
 
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
+from hydra_node.compute.engine.manifest import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import devices, execution
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE

@@ -4,7 +4,11 @@ A program is a folder of data that the sponsor traced (see docs/reference/traini
 `load_program` checks it against the spec, so running it costs at most its counted operations and memory.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+import errno
+import itertools
+import mmap
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -16,14 +20,14 @@ from msgspec import ValidationError
 
 from hydra_node.compute.data.feeds import Feed, collate
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.engine import serialization
-from hydra_node.compute.engine.layout import ProgramLayout
 from hydra_node.compute.engine.manifest import (
     FROZEN_PREFIX,
     MANIFEST_FILE,
     TRAINABLE_PREFIX,
     Bucket,
+    FrozenTensor,
+    ProgramLayout,
     ProgramManifest,
     evaluation_file,
     gradient_file,
@@ -31,16 +35,19 @@ from hydra_node.compute.engine.manifest import (
 )
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
-from hydra_node.compute.exact.weights import Encoding, Frozen
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, stored_array
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import folder_on_disk
 
 MAX_MANIFEST_BYTES = 8 << 20
 MAX_GRAPH_BYTES = 128 << 20  # of all graphs together
 MAX_OPERATIONS = 1 << 45  # of one micro-batch: some minutes on one core
 SHARD_BYTES = 128 << 20  # reading a file of weights briefly takes twice its size
+FROZEN_ALIGNMENT = 64
+FROZEN_FILE_BYTES = 32 << 20  # each is read into memory as a whole
 SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"
 
@@ -122,9 +129,9 @@ class Program(ProgramLayout):
         return vector
 
     def read_frozen(self) -> dict[str, Frozen]:
-        """Return the frozen tensors by their input names, mapped from a temporary file. See `frozen.map_stream`."""
+        """Return the frozen tensors by their input names, mapped from a temporary file. See `map_frozen`."""
         contents = (shard.read_bytes() for shard in self._shards(FROZEN_PREFIX))
-        return frozen_files.map_stream(self.manifest.frozen, contents)
+        return map_frozen(self.manifest.frozen, contents)
 
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
         """Convert rows of the job's dataset to a batch. Raises InvalidSamplesError unless they match the manifest."""
@@ -201,7 +208,7 @@ def write_program(
         HydraError: An argument is outside the limits of a manifest.
     """
     parameters = [{"name": name.removeprefix("state/"), "shape": tensor.shape} for name, tensor in trainable.items()]
-    entries = frozen_files.describe(frozen, encodings or {})
+    entries = describe_frozen(frozen, encodings or {})
     fields: dict[str, object] = {"parameters": parameters, "feeds": feeds, "buckets": buckets}
     fields |= {"frozen": entries, "cache_weights": cache_weights, "targets_per_sample": targets_per_sample}
     fields["sample_buckets"] = list_sample_buckets(buckets, lengths)
@@ -214,12 +221,91 @@ def write_program(
         (folder / gradient_file(bucket)).write_bytes(with_trace(pair.gradient).to_bytes())
         (folder / evaluation_file(bucket)).write_bytes(pair.evaluation.to_bytes())
     _write_trainable(folder, trainable)
-    frozen_files.write(folder, entries, frozen)
+    _write_frozen(folder, entries, frozen)
     return Counts(
         parameters=sum(tensor.size for tensor in trainable.values()),
         frozen=sum(entry.size for entry in entries),
-        frozen_bytes=frozen_files.stream_bytes(entries),
+        frozen_bytes=frozen_stream_bytes(entries),
     )
+
+
+def describe_frozen(tensors: Mapping[str, Frozen], encodings: Mapping[str, Encoding]) -> tuple[FrozenTensor, ...]:
+    """Return the manifest's entries for tensors by their input names. Those without an encoding take 32 bits."""
+    entries = []
+    for name, tensor in tensors.items():
+        dtype = DType.FLOAT if isinstance(tensor, CompactWeight) else DType(tensor.dtype.name)
+        encoding = encodings.get(name, Encoding.FLOAT32)
+        entries.append(FrozenTensor(name=name, dtype=dtype, shape=tensor.shape, encoding=encoding))
+    return tuple(entries)
+
+
+def frozen_stream_bytes(entries: Iterable[FrozenTensor]) -> int:
+    """Return the size of the stream that holds `entries`."""
+    return sum(_aligned(entry.encoding.nbytes(entry.size)) for entry in entries)
+
+
+def _write_frozen(folder: Path, entries: Sequence[FrozenTensor], tensors: Mapping[str, Frozen]) -> None:
+    """Write the stream into an existing folder. Only one tensor at a time is converted to its encoding."""
+    written = 0
+    for part in itertools.chain.from_iterable(_frozen_parts(entry, tensors[entry.name]) for entry in entries):
+        remaining = part
+        while len(remaining):
+            number, used = divmod(written, FROZEN_FILE_BYTES)
+            piece, remaining = remaining[: FROZEN_FILE_BYTES - used], remaining[FROZEN_FILE_BYTES - used :]
+            with (folder / f"{FROZEN_PREFIX}{number:05}.bin").open("ab" if used else "wb") as file:
+                written += file.write(piece.data)
+
+
+def _frozen_parts(entry: FrozenTensor, tensor: Frozen) -> Iterator[Array]:
+    stored = stored_array(encode(tensor, entry.encoding))
+    yield stored.reshape(-1).view(np.uint8)
+    yield np.zeros(_aligned(stored.nbytes) - stored.nbytes, np.uint8)
+
+
+def map_frozen(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> dict[str, Frozen]:
+    """Copy a stream to a temporary file, and return its tensors by name as read-only views of that file.
+
+    The system can drop such pages whenever the machine's owner needs the memory, and read them again later. The file
+    has no name, so it disappears with its last view, or with the process however that ends.
+
+    Args:
+        entries: The tensors of the stream.
+        contents: The stream's files in order, which have `frozen_stream_bytes(entries)` bytes in all.
+
+    Raises:
+        OSError: The disk is full. This is no HydraError, which a validator could take for a fault of the job.
+    """
+    if not entries:
+        return {}
+    folder = folder_on_disk() or tempfile.gettempdir()
+    size = frozen_stream_bytes(entries)
+    try:
+        with tempfile.TemporaryFile(prefix="hydra-weights-", dir=folder) as file:
+            file.writelines(contents)
+            file.flush()
+            stream = mmap.mmap(file.fileno(), size, access=mmap.ACCESS_READ)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        reason = f"{folder} has no room for the model's {size / 1e6:,.0f} MB of frozen weights"
+        raise OSError(error.errno, f"{reason} (TMPDIR selects another folder)") from error
+    tensors = {}
+    offset = 0
+    for entry in entries:
+        tensors[entry.name] = _frozen_view(stream, offset, entry)
+        offset += frozen_stream_bytes([entry])
+    return tensors
+
+
+def _frozen_view(stream: mmap.mmap, offset: int, entry: FrozenTensor) -> Frozen:
+    if entry.encoding is Encoding.FLOAT32:
+        return np.frombuffer(stream, entry.dtype.value, entry.size, offset).reshape(entry.shape)
+    codes = np.frombuffer(stream, entry.encoding.code_type, entry.size, offset)
+    return CompactWeight(entry.encoding, codes.reshape(entry.shape))
+
+
+def _aligned(size: int) -> int:
+    return -(-size // FROZEN_ALIGNMENT) * FROZEN_ALIGNMENT
 
 
 def _write_trainable(folder: Path, tensors: Mapping[str, Array]) -> None:
@@ -269,7 +355,7 @@ def _check_frozen(spec: EngineSpec, manifest: ProgramManifest, files: Mapping[st
     values = sum(tensor.size for tensor in manifest.frozen)
     if values > spec.frozen:
         raise HydraError(f"the program has {values:,} frozen values", expected=f"at most {spec.frozen:,}")
-    described = frozen_files.stream_bytes(manifest.frozen)
+    described = frozen_stream_bytes(manifest.frozen)
     stored = sum(_size(file) for name, file in files.items() if name.startswith(FROZEN_PREFIX))
     if not described == stored <= spec.frozen_bytes:
         raise HydraError(

@@ -15,7 +15,7 @@ from hydra_node.batching.water_filling import Batch
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import MAX_PLANNED_RETRIES, Ranges, SamplerState, length, merged
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.layout import ProgramLayout
+from hydra_node.compute.engine.manifest import ProgramLayout
 
 _MAX_UNITS = 64 * UNITS_PER_SAMPLE
 _COSTLY_PERCENTILE = 97  # most batches have such a sample

@@ -10,7 +10,7 @@ from blake3 import blake3
 
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.sampler_state import SamplerState
-from hydra_node.compute.engine.layout import ProgramLayout
+from hydra_node.compute.engine.manifest import ProgramLayout
 from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.serialization import InvalidTensorsError, buffers, load, save
 from hydra_node.compute.optim import optimizers

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from hydra_node.compute.engine import tab_memory
+from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
@@ -21,7 +21,7 @@ from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.gateway.compute.image import MemoryImage, MemoryRegion, Routine, Workspace, workspaces
 
-MAX_MEMORY_BYTES = tab_memory.MAX_BYTES
+MAX_MEMORY_BYTES = profiler.MAX_TAB_BYTES
 _PART_BYTES = 1 << 22  # an interrupted download loses at most one part
 
 
@@ -136,7 +136,7 @@ def prepare_download(program: Program, checks: Iterable[SelfTestCase] | None = N
     """
     if checks is None:
         checks = [SelfTestCase(each.name, *each.decode(), each.digests) for each in self_test.vectors()]
-    tab = tab_memory.plan_tab(program)
+    tab = profiler.plan_tab(program)
     store = _Store()
     contents = _Contents(
         workspaces=workspaces(),
@@ -207,7 +207,7 @@ def _store_job(store: _Store, program: Program, cache_weights: bool) -> _Job:
     # All other inputs come with each micro-batch. The buckets share their memory.
     frozen = program.read_frozen()
     graphs = [pair.gradient for pair in program.graphs.values()]
-    sizes = tab_memory.input_sizes(graphs)
+    sizes = profiler.input_sizes(graphs)
     batch_names = [name for name in sizes if name not in inputs and name not in frozen]
     inputs |= {name: image.reserve(4 * sizes[name]).address for name in batch_names}
 

@@ -11,8 +11,7 @@ import msgspec
 import numpy as np
 
 from hydra_node.compute.exact.fused import planner
-from hydra_node.compute.exact.fused.bytecode import SCRATCH_BYTES
-from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
+from hydra_node.compute.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR_BYTES, pieces
 from hydra_node.compute.exact.fused.planner import Input, PackedWeight, Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, stored_array, widen

@@ -21,7 +21,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import Gradient, Model, add_gradients
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute import schedule

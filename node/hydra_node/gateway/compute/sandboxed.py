@@ -3,14 +3,14 @@
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.compute.engine import tab_memory
+from hydra_node.compute.engine import profiler
 from hydra_node.gateway.compute import download
 from hydra_node.runner.sandboxed import opened_program, using_the_disk
 
 
 def check_fits() -> None:
     """Raise UnsupportedModelError if the job that is open in this sandbox needs more memory than a browser tab has."""
-    tab_memory.plan_tab(opened_program())
+    profiler.plan_tab(opened_program())
 
 
 def prepare_download() -> tuple[download.DownloadSummary, dict[str, NDArray[np.uint8]]]:

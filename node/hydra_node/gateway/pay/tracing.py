@@ -15,7 +15,7 @@ from blake3 import blake3
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
 from hydra_node.compute.data.samples import InvalidSamplesError, Samples
-from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import MicroBatch
 from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.optim.optimizers import Vector

@@ -17,7 +17,6 @@ from examples.demo import cluster as clusters
 from examples.demo.cluster import SPONSOR, Cluster, Node
 from harness.planning import store_and_check
 from hydra_node.chain.contracts.plan import Parameters
-from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.exact.weights import widen
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import importing
@@ -80,7 +79,9 @@ def test_torch_never_sees_texts_that_it_cannot_afford(ipfs, tmp_path, monkeypatc
 
 
 def test_a_full_disk_is_not_blamed_on_the_model(ipfs, tmp_path, monkeypatch):
-    monkeypatch.setattr(frozen_files, "map_stream", Mock(side_effect=OSError(errno.ENOSPC, "no room")))
+    monkeypatch.setattr(
+        "hydra_node.compute.engine.program.map_frozen", Mock(side_effect=OSError(errno.ENOSPC, "no room"))
+    )
     with pytest.raises(OSError, match="no room"):
         prepare(ipfs, save_model("llama", tmp_path / "model"), write_sums(tmp_path / "sums.jsonl", 1))
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.compute.engine import tab_memory
+from hydra_node.compute.engine import profiler
 from hydra_node.events import Event
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import TrainingOptions
@@ -51,8 +51,8 @@ def test_the_sponsor_can_ask_for_browsers_and_for_two_trainers(ipfs: IpfsClient,
 def test_the_plan_says_if_no_tab_has_the_memory(
     ipfs: IpfsClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tab_memory, "PHONE_BYTES", 1)
-    monkeypatch.setattr(tab_memory, "MAX_BYTES", 1)
+    monkeypatch.setattr(profiler, "PHONE_TAB_BYTES", 1)
+    monkeypatch.setattr(profiler, "MAX_TAB_BYTES", 1)
     found, text = planned(ipfs, tmp_path)
     assert (found.spec.browsers, found.spec.min_trainers) == (False, 2)
     assert "too large for a browser tab" in text

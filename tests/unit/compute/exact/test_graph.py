@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.backends import executor, memory_bytes
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
-from hydra_node.compute.exact.fused.bytecode import SCRATCH_BYTES
+from hydra_node.compute.exact.fused.instructions import SCRATCH_BYTES
 from hydra_node.compute.exact.graph import MAX_BYTES, Graph, InvalidGraphError, Operator
 from hydra_node.compute.exact.weights import encodings_of
 from hydra_node.errors import HydraError

@@ -18,9 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 
 from hydra_node.compute.exact.execution import CPU, Executor, GraphRun, cancellation_check
-from hydra_node.compute.exact.fused import bytecode, jit, machine, planner
-from hydra_node.compute.exact.fused.bytecode import Chain
-from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
+from hydra_node.compute.exact.fused import jit, machine, planner
+from hydra_node.compute.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR_BYTES, Chain, pieces
 from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, stored_array, widen
@@ -170,7 +169,7 @@ def _run(code: Array, instructions: int, buffers: Sequence[Array], threads: int)
     def take_part() -> None:
         # Each thread refers to `buffers` itself, so that they outlive it even if the caller is interrupted.
         slots = np.array([buffer.ctypes.data for buffer in buffers], np.int64)
-        scratch = _allocate(bytecode.SCRATCH_BYTES)
+        scratch = _allocate(SCRATCH_BYTES)
         machine.run(code, slots, counters.ctypes.data, scratch.ctypes.data, np.zeros((REGISTERS, 2), np.int64))
 
     helpers = [threading.Thread(target=take_part, name="exact") for _ in range(threads - 1)]

@@ -15,9 +15,8 @@ from llvmlite import binding, ir
 from numba.core.compiler_lock import global_compiler_lock
 from numba.core.registry import cpu_target
 
-from hydra_node.compute.exact.fused.bytecode import Action, Chain
 from hydra_node.compute.exact.fused.functions import evaluate, operand_types
-from hydra_node.compute.exact.fused.instructions import LANES, VECTOR_BYTES
+from hydra_node.compute.exact.fused.instructions import LANES, VECTOR_BYTES, Action, Chain
 from hydra_node.compute.exact.fused.simd import CHAIN_SIGNATURE, INTS, VECTOR_TYPES, WORD, Register, loop
 
 _INTERLEAVED = 2

@@ -1,4 +1,4 @@
-"""Run a plan in compiled code. See `bytecode` for its format.
+"""Run a plan in compiled code. See `instructions` for its format.
 
 Every element of a result is computed by one unit of work, from start to finish. Which thread takes that unit therefore
 cannot change a bit. Nothing here checks bounds: the planner derives all addresses from a checked graph.
@@ -14,22 +14,20 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused import kernels
-from hydra_node.compute.exact.fused.bytecode import (
+from hydra_node.compute.exact.fused.instructions import (
     CHUNK,
     ELEMENTS_PER_CLAIM,
     FIRST_STEP,
     HEADER,
-    REGISTER_BYTES,
-    Kind,
-    MapStep,
-)
-from hydra_node.compute.exact.fused.instructions import (
     LANES,
     NOWHERE,
     PACKED_BLOCK_BYTES,
     PLAIN,
+    REGISTER_BYTES,
     TILE_PANELS,
     VECTOR_BYTES,
+    Kind,
+    MapStep,
 )
 from hydra_node.compute.exact.fused.simd import (
     call_chain,

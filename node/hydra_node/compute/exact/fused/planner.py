@@ -18,12 +18,11 @@ from typing import NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
-from hydra_node.compute.exact.fused import bytecode
 from hydra_node.compute.exact.fused.arena import Arena
-from hydra_node.compute.exact.fused.bytecode import Chain, find_loop_nest
 from hydra_node.compute.exact.fused.instructions import (
     ARENA,
     CANONICALIZE,
+    CHAIN_WORD,
     ENCODINGS,
     LANES,
     LITERALS,
@@ -31,6 +30,7 @@ from hydra_node.compute.exact.fused.instructions import (
     OPCODES,
     PLAIN,
     REGISTERS,
+    Chain,
     Compute,
     Elements,
     Gather,
@@ -44,6 +44,8 @@ from hydra_node.compute.exact.fused.instructions import (
     ScatterAdd,
     Step,
     Store,
+    encode,
+    find_loop_nest,
     packed_bytes,
 )
 from hydra_node.compute.exact.graph import ELEMENTWISE, Array, DType, Graph, Node, Operator, View, contiguous_strides
@@ -84,7 +86,7 @@ class PackedWeight:
     def code(self, encoding: Encoding) -> Array:
         """Return the one instruction that fills the slot. Its own slots are the stored weight and the result."""
         matrix = Elements(Place(0, 4 * self.view.offset), self.view, ENCODINGS.index(encoding))
-        return np.array(bytecode.encode(Pack(matrix, Place(1, 0))), np.int64)
+        return np.array(encode(Pack(matrix, Place(1, 0))), np.int64)
 
 
 @dataclass(frozen=True)
@@ -132,7 +134,7 @@ class ExecutionPlan(Layout):
     """The instructions of one graph for the machine, and their memory.
 
     Attributes:
-        code: The instructions as int64 `bytecode`, which take a fraction of the memory of their objects.
+        code: The instructions as int64 `instructions`, which take a fraction of the memory of their objects.
         instructions: Their number.
         chains: The elementwise chains that are worth compiling, those with the most work first. Each has the indices
             in `code` at which an executor puts the address of its compiled function.
@@ -188,9 +190,9 @@ def _encoded_plan(graph: Graph, frozen: Mapping[str, Encoding], target: Target) 
         instructions += 1
         nest = None
         if isinstance(instruction, Map) and (nest := find_loop_nest(instruction)):
-            uses[nest.chain].append(len(code) + bytecode.CHAIN_WORD)
+            uses[nest.chain].append(len(code) + CHAIN_WORD)
             work[nest.chain] += instruction.size * len(nest.chain)
-        code.extend(bytecode.encode(instruction, nest))
+        code.extend(encode(instruction, nest))
 
     layout = translate(graph, frozen, target, emit)
     chains = {chain: uses[chain] for chain, amount in work.most_common() if amount >= _MIN_COMPILED_WORK}

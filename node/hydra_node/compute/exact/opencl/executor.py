@@ -12,8 +12,8 @@ from hydra_node.compute.exact.execution import DeviceError, Executor
 from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, pieces
 from hydra_node.compute.exact.fused.planner import Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.opencl import drivers, source
-from hydra_node.compute.exact.opencl.renderer import Chain, KernelLaunch, Schedule, render
+from hydra_node.compute.exact.opencl import drivers, renderer
+from hydra_node.compute.exact.opencl.renderer import Chain, KernelLaunch, Schedule
 from hydra_node.compute.exact.weights import Frozen, encodings_of, stored_array, widen
 
 MAX_SOURCE = 1 << 20
@@ -66,10 +66,10 @@ class OpenCLExecutor(Executor):
             queue = cl.CommandQueue(cl.Context([device.handle]))
             for side in _SIDES:
                 group = side * side
-                if group > device.group_items or source.local_bytes(side) > device.local_bytes:
+                if group > device.group_items or renderer.local_bytes(side) > device.local_bytes:
                     continue
                 # A kernel that needs many registers may allow fewer items than the device does.
-                library = _compile(queue, source.library(side), group)
+                library = _compile(queue, renderer.library(side), group)
                 if all(kernel.group == group for kernel in library.values()):
                     return cls(frozen, name, device, queue, side, library)
         raise DeviceError(f"it has only {device.local_bytes:,} bytes of local memory")
@@ -83,7 +83,7 @@ class OpenCLExecutor(Executor):
 
     def _schedule(self, graph: Graph) -> Schedule:
         if graph not in self._schedules:
-            schedule = render(graph, encodings_of(self._frozen), self._side)
+            schedule = renderer.render(graph, encodings_of(self._frozen), self._side)
             self._compile_chains(launch.kernel for launch in schedule.launches if isinstance(launch.kernel, Chain))
             self._schedules[graph] = schedule
         return self._schedules[graph]
@@ -98,7 +98,7 @@ class OpenCLExecutor(Executor):
         if _LEADING_PARAMETERS + max(chain.buffers for chain in new) > self._limits.parameters:
             raise DeviceError("a chain of operators reads more arrays than a kernel can have parameters")
         named = {f"chain{index}": chain for index, chain in enumerate(new)}
-        program = source.prelude() + "".join(chain.source(name) for name, chain in named.items())
+        program = renderer.prelude() + "".join(chain.source(name) for name, chain in named.items())
         kernels = _compile(self._queue, program, self._side * self._side)
         self._chains |= {chain: kernels[name] for name, chain in named.items()}
 
@@ -175,7 +175,7 @@ def _content(slot: Slot, array: Frozen) -> Array:
 def _compile(queue: Any, program: str, group: int) -> dict[str, _Kernel]:
     """Return a program's kernels by name, each with work groups of `group` items or as many as it allows."""
     kernels = {}
-    for handle in cl.Program(queue.context, program).build(source.BUILD_OPTIONS).all_kernels():
+    for handle in cl.Program(queue.context, program).build(renderer.BUILD_OPTIONS).all_kernels():
         allowed = handle.get_work_group_info(cl.kernel_work_group_info.WORK_GROUP_SIZE, queue.device)
         kernels[handle.function_name] = _Kernel(handle, min(group, allowed))
     return kernels

@@ -1,4 +1,4 @@
-// The kernels that every graph shares. `source.library` puts the constants and the elementwise functions before them.
+// The kernels that every graph shares. `renderer.library` puts the constants and the elementwise functions before them.
 //
 // All memory is read as int, and floats travel as their bits. A kernel finds its sizes, and its offsets and strides in
 // elements, in a struct at `table + at`. Every work group has GROUP items. See fused/instructions.py for the packed form.

@@ -5,17 +5,22 @@ connected. Offsets, sizes and strides go into a table of arguments, and constant
 thus share their kernels, and nothing that a stranger wrote, neither a name nor a number, ever reaches the compiler.
 """
 
-from collections.abc import Mapping, Sequence
+import functools
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from importlib import resources
+from typing import NamedTuple, Self, final
 
 import numpy as np
 
 from hydra_node.compute.exact.constants import BLOCK
-from hydra_node.compute.exact.fused import planner
+from hydra_node.compute.exact.fused import functions, planner
 from hydra_node.compute.exact.fused.instructions import (
+    CANONICALIZE,
+    ENCODINGS,
     LANES,
     OPCODES,
+    OPERATIONS,
     Compute,
     Elements,
     Gather,
@@ -30,12 +35,147 @@ from hydra_node.compute.exact.fused.instructions import (
     Store,
     pieces,
 )
-from hydra_node.compute.exact.graph import Array, Graph, Operator
-from hydra_node.compute.exact.opencl import source
+from hydra_node.compute.exact.graph import Array, DType, Graph, Operator
 from hydra_node.compute.exact.weights import Encoding
 
 _STRIP_BYTES = 1 << 26  # a product with this much of a weight has enough tiles to occupy a large GPU
 _SCATTER_ITEMS = 1 << 12  # each scans the whole index, so more of them than run at once would only add work
+
+
+BUILD_OPTIONS = "-cl-fp32-correctly-rounded-divide-sqrt -w"
+MICRO = 4
+"""The side of the square of results that one work item of a matrix product computes."""
+RANGE = OPCODES[Operator.RANGE, DType.INT]
+
+_F, _I = DType.FLOAT, DType.INT
+_WRAPPING = ("+", "-", "*", "<<")
+_COMPARISONS = ("<", "<=", ">", ">=", "==")
+
+
+@final
+class _Variable(functions.Expression):
+    """A C expression. Each step is assigned to a new variable, by a statement that is appended to `body`."""
+
+    def __init__(self, body: list[str], text: str, dtype: DType) -> None:
+        self._body = body
+        self._dtype = dtype
+        self.text = text
+
+    @property
+    def is_float(self) -> bool:
+        return self._dtype is _F
+
+    def _assign(self, text: str, dtype: DType) -> Self:
+        name = f"t{len(self._body)}"
+        self._body.append(f"{'float' if dtype is _F else 'int'} {name} = {text};")
+        return _Variable(self._body, name, dtype)
+
+    def constant(self, number: float) -> Self:
+        # Bits leave the compiler nothing to round, and can spell infinity and NaN.
+        bits = int(np.float32(number).view(np.uint32)) if self.is_float else int(number) % 2**32
+        return _Variable(self._body, f"as_{'float' if self.is_float else 'int'}({bits:#x}u)", self._dtype)
+
+    def _binary(self, symbol: str, other: Self) -> Self:
+        if symbol in _WRAPPING and not self.is_float:  # signed overflow is undefined in C
+            return self._assign(f"as_int(as_uint({self.text}) {symbol} as_uint({other.text}))", _I)
+        return self._assign(f"{self.text} {symbol} {other.text}", _I if symbol in _COMPARISONS else self._dtype)
+
+    def _select(self, chosen: Self, otherwise: Self) -> Self:
+        return self._assign(f"{self.text} ? {chosen.text} : {otherwise.text}", chosen._dtype)
+
+    def is_nan(self) -> Self:
+        return self._assign(f"{self.text} != {self.text}", _I)
+
+    def apply(self, name: functions.ExactFunction) -> Self:
+        return self._assign(f"{name}({self.text})", _F)
+
+    def shift_in_zeros(self, count: Self) -> Self:
+        return self._assign(f"as_int(as_uint({self.text}) >> {count.text})", _I)
+
+    def floor_divide(self, divisor: Self) -> Self:
+        # In 64 bits, because -2^31 / -1 overflows. C rounds towards zero, which is up for a negative quotient.
+        left, right = f"(long){self.text}", f"(long){divisor.text}"
+        was_rounded_up = f"({left} % {right} != 0 && ({left} < 0) != ({right} < 0))"
+        return self._assign(f"as_int((uint)({left} / {right} - {was_rounded_up}))", _I)
+
+    def as_int(self) -> Self:
+        return self._assign(f"as_int({self.text})", _I)
+
+    def as_float(self) -> Self:
+        return self._assign(f"as_float({self.text})", _F)
+
+    def to_float(self) -> Self:
+        return self._assign(f"convert_float_rte({self.text})", _F)
+
+    def truncate(self) -> Self:
+        return self._assign(f"convert_int_rtz({self.text})", _I)
+
+    def to_flag(self) -> Self:
+        return self  # a comparison of scalars is 0 or 1 already
+
+
+def function_name(opcode: int) -> str:
+    """Return the C function of an opcode other than RANGE. It takes and returns the bits of its values, as int."""
+    if opcode == CANONICALIZE:
+        return "canonicalize"
+    operator, dtype = OPERATIONS[opcode]
+    return f"{operator}_of_{dtype}"
+
+
+@functools.cache
+def prelude() -> str:
+    """Return what every program starts with: a function for each opcode."""
+    parts = ["#pragma OPENCL FP_CONTRACT OFF"]
+    for opcode in range(CANONICALIZE + 1):
+        if opcode != RANGE:
+            define = functools.partial(_evaluate, opcode)
+            parts.append(_function(function_name(opcode), functions.operand_types(opcode), define))
+    return "\n".join(parts) + "\n"
+
+
+def library(side: int) -> str:
+    """Return the program of the kernels that all graphs share, for work groups of `side` * `side` items."""
+    constants = {"SIDE": side, "MICRO": MICRO, "LANES": LANES, "BLOCK": BLOCK}
+    constants["MIN_PEAK_BITS"] = functions.MIN_PEAK_BITS
+    constants |= {encoding.name: index for index, encoding in enumerate(ENCODINGS)}
+    parts = [
+        *(f"#define {name} {value}" for name, value in constants.items()),
+        _function("from_bfloat16", [_I], functions.from_bfloat16),
+        _function("from_float16", [_I], functions.from_float16),
+        _function("scale_of", [_I], functions.scale_of),
+        _function("gain_of", [_I], functions.gain_of),
+        _function("quantize_pair", [_F, _F, _F], functions.quantize_pair),
+        _combine(),
+        resources.files(__package__).joinpath("kernels.cl").read_text(encoding="ascii"),
+    ]
+    return prelude() + "\n".join(parts)
+
+
+def local_bytes(side: int) -> int:
+    """Return the most local memory that a kernel of the `library` takes."""
+    tiles = 2 * side * MICRO * (1 + BLOCK // 2)
+    stage = BLOCK * (LANES + 1) + LANES
+    return 4 * max(tiles, stage)
+
+
+def _evaluate(opcode: int, *operands: _Variable) -> _Variable:
+    return functions.evaluate(opcode, operands)
+
+
+def _function(name: str, types: Sequence[DType], define: Callable[..., _Variable]) -> str:
+    body: list[str] = []
+    parameters = [_Variable(body, f"x{index}", _I) for index in range(len(types))]
+    operands = [bits.as_float() if dtype is _F else bits for bits, dtype in zip(parameters, types, strict=True)]
+    result = define(*operands)
+    declared = ", ".join(f"int {parameter.text}" for parameter in parameters)
+    return f"int {name}({declared}) {{ {' '.join(body)} return as_int({result.text}); }}"
+
+
+def _combine() -> str:
+    """Return the function with which reductions and scatters apply an opcode that they know only at run time."""
+    opcodes = [OPCODES[operator, dtype] for operator in (Operator.ADD, Operator.MAXIMUM) for dtype in DType]
+    cases = " ".join(f"if (opcode == {opcode}) return {function_name(opcode)}(x, y);" for opcode in opcodes)
+    return f"int combine(uint opcode, int x, int y) {{ {cases} return 0; }}"
 
 
 class Chain(NamedTuple):
@@ -45,7 +185,7 @@ class Chain(NamedTuple):
     body: str
 
     def source(self, name: str) -> str:
-        """Return the kernel in OpenCL C. It needs `source.prelude`."""
+        """Return the kernel in OpenCL C. It needs `prelude`."""
         parameters = "".join(f", global int *b{index}" for index in range(self.buffers))
         return f"kernel void {name}(global const uint *restrict table, uint at{parameters}) {{\n{self.body}\n}}\n"
 
@@ -169,7 +309,7 @@ class _Renderer:
         self._launch("pack", arguments, [pack.matrix.place, pack.result], groups * self._group)
 
     def _matmul(self, product: Matmul) -> None:
-        tile = self._side * source.MICRO
+        tile = self._side * MICRO
         groups = product.batch * pieces(product.rows, tile) * pieces(product.columns, tile)
         places = [product.left, product.right, product.result]
         arguments = [*map(_index, places), product.rows, product.columns, product.depth, product.row_stride]
@@ -208,9 +348,9 @@ def _index(place: Place) -> int:
 
 
 def _call(opcode: int, operands: Sequence[str]) -> str:
-    if opcode == source.RANGE:
+    if opcode == RANGE:
         return "i"
-    return f"{source.function_name(opcode)}({', '.join(operands)})"
+    return f"{function_name(opcode)}({', '.join(operands)})"
 
 
 def _power_of_two(least: int) -> int:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 import msgspec
 
-from hydra_node.compute.engine import profiler, tab_memory
+from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs, Program
 from hydra_node.compute.engine.shares import SampleCosts
@@ -274,7 +274,7 @@ def _smallest_share(program: Program) -> float:
 def _tab_bytes(program: Program) -> float:
     """Return the memory that a browser's tab needs for a program, or infinity if no browser has that much."""
     try:
-        return tab_memory.plan_tab(program).nbytes
+        return profiler.plan_tab(program).nbytes
     except UnsupportedModelError:
         return math.inf
 
