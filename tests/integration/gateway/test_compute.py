@@ -145,7 +145,7 @@ async def test_greetings_that_wait_for_the_disk_leave_threads_for_the_trainer(
 ) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
     written = threading.Event()
-    monkeypatch.setattr(scene.gateway.ledger, "arrive", lambda _: written.wait())
+    monkeypatch.setattr(scene.gateway.ledger, "invited", lambda _: written.wait())
     try:
         flood = [await browser(number).connect(scene.http, scene.gateway.url) for number in range(5)]
         assert await asyncio.wait_for(asyncio.to_thread(len, flood), 10)
