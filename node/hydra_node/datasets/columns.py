@@ -12,8 +12,6 @@ from hydra_node.datasets.errors import MalformedManifestError
 
 MAX_COLUMNS = 10_000
 MAX_ROW_BYTES = 64 * 1024 * 1024
-MAX_UNBINNED = 10
-"""A column with more different numbers is continuous: its values are not groups of their own."""
 MISSING_GROUP = "(missing)"
 """The name of the group of rows that have no value in a column."""
 

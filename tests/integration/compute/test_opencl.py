@@ -94,13 +94,11 @@ def test_oclgrind_finds_no_race_and_no_stray_access(tmp_path):
     assert log.read_text() == ""
 
 
-@pytest.mark.parametrize("group_items", [1, 20, 64])
-def test_small_limits_change_no_bit(monkeypatch, group_items):
+def test_narrow_strips_of_a_weight_change_no_bit(monkeypatch):
     monkeypatch.setattr(planner, "_MIN_STRIP_PANELS", 1)
     monkeypatch.setattr("hydra_node.compute.exact.opencl.renderer._STRIP_BYTES", 125_000)
     graph, inputs, frozen = layers()
-    with limited(group_items=group_items):
-        small = executor(frozen, DEVICE)
+    small = executor(frozen, DEVICE)
     assert totals_after(2, small, graph, inputs) == totals_after(2, executor(frozen), graph, inputs)
 
 
@@ -109,7 +107,6 @@ def test_small_limits_change_no_bit(monkeypatch, group_items):
     [
         ({"buffer_bytes": 100_000}, "a buffer holds at most"),
         ({"memory_bytes": 500_000}, "does not fit"),
-        ({"local_bytes": 1024}, "local memory"),
         ({"parameters": 3}, "parameters"),
         ({"missing": ("subnormal numbers",)}, "lacks subnormal numbers"),
     ],

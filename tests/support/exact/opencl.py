@@ -3,7 +3,6 @@
 python -m tests.support.exact.opencl [SEED...]
 """
 
-import contextlib
 import sys
 from dataclasses import replace
 from unittest import mock
@@ -15,8 +14,6 @@ from hydra_node.compute.exact.backends import executor
 from tests.support.exact.random_graphs import random_graph
 
 DEVICE = "opencl:0"
-SMALL = {"local_bytes": 8192, "group_items": 64}
-"""Limits below those of any GPU."""
 
 
 def require_opencl():
@@ -35,11 +32,10 @@ def limited(**limits):
 
 
 def differing_outputs(seed):
-    """Return the outputs of a random graph in which the device differs from the CPU. Odd seeds get SMALL limits."""
+    """Return the outputs of a random graph in which the device differs from the CPU."""
     graph, changing, frozen = random_graph(seed)
     expected = executor(frozen).run(graph, changing)
-    with limited(**SMALL) if seed % 2 else contextlib.nullcontext():
-        computed = executor(frozen, DEVICE).run(graph, changing)
+    computed = executor(frozen, DEVICE).run(graph, changing)
     return [name for name in expected if computed[name].tobytes() != expected[name].tobytes()]
 
 

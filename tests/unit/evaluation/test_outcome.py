@@ -1,6 +1,5 @@
 """Groups, intervals and verdicts are right."""
 
-import numpy as np
 import pytest
 
 from hydra_node.datasets.columns import Column
@@ -15,18 +14,9 @@ from hydra_node.roles.sponsor.jobs import records
 from tests.support.scores import summarize
 
 
-@pytest.mark.parametrize(
-    ("cells", "expected"),
-    [
-        (np.arange(20, 61) + 0.123, {"x<=30", "x>30, x<=40", "x>40, x<=50", "x>50"}),
-        ([0] * 100 + [*range(20)], {"x<=0", "x>0"}),
-        ([12] * 100 + [*range(12)], {"x<=3", "x>3, x<=6", "x>6, x<=9", "x>9"}),
-        ([1, 1.0, 2, None], {"x=1", "x=2", "x=(missing)"}),
-    ],
-)
-def test_numbers_fall_into_a_few_round_ranges(cells, expected):
-    found = groups.by_column(Column("x", "number"), cells)
-    assert {", ".join(map(str, group)) for group in found} == expected
+def test_each_number_is_a_group_of_its_own():
+    found = groups.by_column(Column("x", "number"), [1, 1.0, 2, None])
+    assert {", ".join(map(str, group)) for group in found} == {"x=1", "x=2", "x=(missing)"}
 
 
 def test_eleven_rows_give_a_wide_interval():

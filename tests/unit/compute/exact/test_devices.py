@@ -71,7 +71,7 @@ def test_kernels_depend_on_neither_names_nor_numbers_nor_depth():
         values = builder.input(name, ValueKind.FLOAT, (1, width, width))
         for _ in range(layers):
             values = matmul(values, values) * factor + 1
-        schedule = render(builder.finish({name: values}), {}, side=8)
+        schedule = render(builder.finish({name: values}), {})
         return {launch.kernel for launch in schedule.launches}
 
     assert kernels("*/ } kernel void evil() {", 1234.5, 77, layers=9) == kernels("x", 2, 5, layers=1)

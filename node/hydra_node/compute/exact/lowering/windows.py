@@ -218,21 +218,6 @@ def _tables(builder: Builder, taps: Taps, rank: int) -> tuple[Value, Value]:
     return builder.table(padded[..., 0], ValueKind.INT), weights.reshape(weights.shape + (1,) * (rank - 1))
 
 
-def _resample(images: Value, maps: Sequence[Taps]) -> Value:
-    """Apply one map to each of the last axes."""
-    for axis, taps in enumerate(maps, -len(maps)):
-        positions, weights = _tables(images.builder, taps, images.rank)
-        images = total(gather(images.move(axis, 0), positions) * weights, 0).move(0, axis)
-    return images
-
-
-def _resample_backward(gradient: Value, shape: Sequence[int], maps: Sequence[Taps]) -> Value:
-    for axis, taps in enumerate(maps, -len(maps)):
-        positions, weights = _tables(gradient.builder, taps, gradient.rank)
-        gradient = scatter_add(gradient.move(axis, 0) * weights, positions, shape[axis]).move(0, axis)
-    return gradient
-
-
 def _bicubic_taps(length: int, steps: int, scale: float | None, align_corners: bool) -> Taps:
     taps = []
     for step in range(steps):
@@ -260,12 +245,18 @@ def _bicubic_maps(shape: Sequence[int], size: Sequence[int], options: Sequence[A
 @lowers("upsample_bicubic2d")
 def bicubic(images: Value, size: Sequence[int], *options: Any) -> Value:
     """Resize images. Vision transformers fit their tables of positions to a photo's size in this way."""
-    return _resample(images, _bicubic_maps(images.shape, size, options))
+    for axis, taps in enumerate(_bicubic_maps(images.shape, size, options), start=-2):
+        positions, weights = _tables(images.builder, taps, images.rank)
+        images = total(gather(images.move(axis, 0), positions) * weights, 0).move(0, axis)
+    return images
 
 
 @lowers("upsample_bicubic2d_backward")
 def bicubic_backward(gradient: Value, size: Sequence[int], shape: Sequence[int], *options: Any) -> Value:
-    return _resample_backward(gradient, shape, _bicubic_maps(shape, size, options))
+    for axis, taps in enumerate(_bicubic_maps(shape, size, options), start=-2):
+        positions, weights = _tables(gradient.builder, taps, gradient.rank)
+        gradient = scatter_add(gradient.move(axis, 0) * weights, positions, shape[axis]).move(0, axis)
+    return gradient
 
 
 for _axes in (2, 3):  # torch expresses one dimension as two

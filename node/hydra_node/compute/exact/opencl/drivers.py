@@ -29,8 +29,6 @@ class Device:
         missing: The parts of IEEE 754 that it does not offer. If there are any, it cannot give the right bits.
         memory_bytes: The size of the device's global memory.
         buffer_bytes: The size of the largest buffer that the device can allocate.
-        local_bytes: The local memory of a work group.
-        group_items: The most items in a work group.
         parameters: The most parameters of a kernel.
     """
 
@@ -39,8 +37,6 @@ class Device:
     missing: tuple[str, ...]
     memory_bytes: int
     buffer_bytes: int
-    local_bytes: int
-    group_items: int
     parameters: int
 
 
@@ -81,7 +77,5 @@ def _describe(handle: Any) -> Device:
         missing=tuple(name for name, flag in _ARITHMETIC.items() if not handle.single_fp_config & flag),
         memory_bytes=handle.global_mem_size,
         buffer_bytes=handle.max_mem_alloc_size,
-        local_bytes=handle.local_mem_size,
-        group_items=min(handle.max_work_group_size, handle.max_work_item_sizes[0]),
         parameters=handle.max_parameter_size // (handle.address_bits // 8),
     )

@@ -3,7 +3,7 @@
 import struct
 import weakref
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 
 import numpy as np
 import pyopencl as cl
@@ -13,41 +13,24 @@ from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, pieces
 from hydra_node.compute.exact.fused.planner import Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.opencl import drivers, renderer
-from hydra_node.compute.exact.opencl.renderer import Chain, KernelLaunch, Schedule
+from hydra_node.compute.exact.opencl.renderer import GROUP, Chain, KernelLaunch, Schedule
 from hydra_node.compute.exact.weights import Frozen, encodings_of, stored_array, widen
 
 MAX_SOURCE = 1 << 20
 """Characters in all chains of one model, which bounds how long a stranger can keep the compiler busy."""
-_SIDES = (16, 8, 4, 2, 1)
 _MAX_BUFFER_BYTES = 1 << 33  # kernels count elements in 32 bits
 _LEADING_PARAMETERS = 2  # `table` and `at`
-
-
-class _Kernel(NamedTuple):
-    """A compiled kernel, and the number of items in its work groups."""
-
-    handle: Any
-    group: int
 
 
 class OpenCLExecutor(Executor):
     """Runs graphs on an OpenCL device, which keeps the frozen weights and the largest arena. Create it with `on`."""
 
-    def __init__(
-        self,
-        frozen: Mapping[str, Frozen],
-        name: str,
-        limits: drivers.Device,
-        queue: Any,
-        side: int,
-        library: Mapping[str, _Kernel],
-    ) -> None:
+    def __init__(self, frozen: Mapping[str, Frozen], name: str, limits: drivers.Device, queue: Any) -> None:
         super().__init__(frozen, name)
         self._limits = limits
         self._queue = queue
-        self._side = side
-        self._library = library
-        self._chains: dict[Chain, _Kernel] = {}
+        self._library = _compile(queue, renderer.library())
+        self._chains: dict[Chain, Any] = {}
         self._max_buffer_bytes = min(limits.buffer_bytes, _MAX_BUFFER_BYTES)
         self._schedules: weakref.WeakKeyDictionary[Graph, Schedule] = weakref.WeakKeyDictionary()
         self._arena: Any = None
@@ -56,23 +39,14 @@ class OpenCLExecutor(Executor):
 
     @classmethod
     def on(cls, name: str, frozen: Mapping[str, Frozen]) -> Self:
-        """Open a device, and compile the shared kernels for the largest work groups that it can run.
+        """Open a device, and compile the shared kernels for it.
 
         Raises:
             DeviceError: The device does not exist, or cannot run them.
         """
         device = drivers.find(name)
         with drivers.failures():
-            queue = cl.CommandQueue(cl.Context([device.handle]))
-            for side in _SIDES:
-                group = side * side
-                if group > device.group_items or renderer.local_bytes(side) > device.local_bytes:
-                    continue
-                # A kernel that needs many registers may allow fewer items than the device does.
-                library = _compile(queue, renderer.library(side), group)
-                if all(kernel.group == group for kernel in library.values()):
-                    return cls(frozen, name, device, queue, side, library)
-        raise DeviceError(f"it has only {device.local_bytes:,} bytes of local memory")
+            return cls(frozen, name, device, cl.CommandQueue(cl.Context([device.handle])))
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         with drivers.failures():
@@ -83,7 +57,7 @@ class OpenCLExecutor(Executor):
 
     def _schedule(self, graph: Graph) -> Schedule:
         if graph not in self._schedules:
-            schedule = renderer.render(graph, encodings_of(self._frozen), self._side)
+            schedule = renderer.render(graph, encodings_of(self._frozen))
             self._compile_chains(launch.kernel for launch in schedule.launches if isinstance(launch.kernel, Chain))
             self._schedules[graph] = schedule
         return self._schedules[graph]
@@ -99,7 +73,7 @@ class OpenCLExecutor(Executor):
             raise DeviceError("a chain of operators reads more arrays than a kernel can have parameters")
         named = {f"chain{index}": chain for index, chain in enumerate(new)}
         program = renderer.prelude() + "".join(chain.source(name) for name, chain in named.items())
-        kernels = _compile(self._queue, program, self._side * self._side)
+        kernels = _compile(self._queue, program)
         self._chains |= {chain: kernels[name] for name, chain in named.items()}
 
     def _run(self, schedule: Schedule, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> dict[str, Array]:
@@ -129,9 +103,9 @@ class OpenCLExecutor(Executor):
         kernel = self._chains[launch.kernel] if isinstance(launch.kernel, Chain) else self._library[launch.kernel]
         parameters = [table, struct.pack("I", launch.at), *(buffers[slot] for slot in launch.buffers)]
         for index, parameter in enumerate(parameters):
-            kernel.handle.set_arg(index, parameter)
-        items = pieces(launch.items, kernel.group) * kernel.group
-        return cl.enqueue_nd_range_kernel(self._queue, kernel.handle, (items,), (kernel.group,))
+            kernel.set_arg(index, parameter)
+        items = pieces(launch.items, GROUP) * GROUP
+        return cl.enqueue_nd_range_kernel(self._queue, kernel, (items,), (GROUP,))
 
     def _provide_arena(self, size: int) -> None:
         if self._arena is not None and self._arena.size >= size:
@@ -172,10 +146,10 @@ def _content(slot: Slot, array: Frozen) -> Array:
     return widen(array) if isinstance(slot, WidenedWeight) else stored_array(array)
 
 
-def _compile(queue: Any, program: str, group: int) -> dict[str, _Kernel]:
-    """Return a program's kernels by name, each with work groups of `group` items or as many as it allows."""
-    kernels = {}
-    for handle in cl.Program(queue.context, program).build(renderer.BUILD_OPTIONS).all_kernels():
-        allowed = handle.get_work_group_info(cl.kernel_work_group_info.WORK_GROUP_SIZE, queue.device)
-        kernels[handle.function_name] = _Kernel(handle, min(group, allowed))
-    return kernels
+def _compile(queue: Any, program: str) -> dict[str, Any]:
+    """Compile a program, and return its kernels by name.
+
+    A device that lacks the local memory or the registers for a kernel fails when that kernel is launched.
+    """
+    kernels = cl.Program(queue.context, program).build(renderer.BUILD_OPTIONS).all_kernels()
+    return {kernel.function_name: kernel for kernel in kernels}

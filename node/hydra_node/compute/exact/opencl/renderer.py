@@ -43,6 +43,9 @@ _SCATTER_ITEMS = 1 << 12  # each scans the whole index, so more of them than run
 
 
 BUILD_OPTIONS = "-cl-fp32-correctly-rounded-divide-sqrt -w"
+SIDE = 8
+GROUP = SIDE * SIDE
+"""The number of work items in a work group. It is small enough for the registers and the local memory of any GPU."""
 MICRO = 4
 """The side of the square of results that one work item of a matrix product computes."""
 RANGE = OPCODES[Operator.RANGE, DType.INT]
@@ -133,9 +136,9 @@ def prelude() -> str:
     return "\n".join(parts) + "\n"
 
 
-def library(side: int) -> str:
-    """Return the program of the kernels that all graphs share, for work groups of `side` * `side` items."""
-    constants = {"SIDE": side, "MICRO": MICRO, "LANES": LANES, "BLOCK": BLOCK}
+def library() -> str:
+    """Return the program of the kernels that all graphs share."""
+    constants = {"SIDE": SIDE, "MICRO": MICRO, "LANES": LANES, "BLOCK": BLOCK}
     constants["MIN_PEAK_BITS"] = functions.MIN_PEAK_BITS
     constants |= {encoding.name: index for index, encoding in enumerate(ENCODINGS)}
     parts = [
@@ -149,13 +152,6 @@ def library(side: int) -> str:
         resources.files(__package__).joinpath("kernels.cl").read_text(encoding="ascii"),
     ]
     return prelude() + "\n".join(parts)
-
-
-def local_bytes(side: int) -> int:
-    """Return the most local memory that a kernel of the `library` takes."""
-    tiles = 2 * side * MICRO * (1 + BLOCK // 2)
-    stage = BLOCK * (LANES + 1) + LANES
-    return 4 * max(tiles, stage)
 
 
 def _evaluate(opcode: int, *operands: _Variable) -> _Variable:
@@ -215,15 +211,14 @@ class Schedule:
     layout: planner.Layout
 
 
-def render(graph: Graph, frozen: Mapping[str, Encoding], side: int) -> Schedule:
+def render(graph: Graph, frozen: Mapping[str, Encoding]) -> Schedule:
     """Plan a graph for a device.
 
     Args:
         graph: The computation.
         frozen: The encoding of each input that never changes.
-        side: The square root of the number of items in a work group.
     """
-    renderer = _Renderer(side)
+    renderer = _Renderer()
     # A GPU has little memory and much bandwidth, so weights stay compact and are packed for each product.
     target = planner.Target(cache_weights=False, strip_bytes=_STRIP_BYTES)
     layout = planner.translate(graph, frozen, target, renderer.add)
@@ -233,11 +228,9 @@ def render(graph: Graph, frozen: Mapping[str, Encoding], side: int) -> Schedule:
 class _Renderer:
     """Collects launches. The arguments of each are in the order of its struct in `kernels.cl`."""
 
-    def __init__(self, side: int) -> None:
+    def __init__(self) -> None:
         self.launches: list[KernelLaunch] = []
         self.table: list[int] = []
-        self._side = side
-        self._group = side * side
         self._chains: dict[Chain, Chain] = {}  # so that equal chains share one text in memory
 
     def add(self, instruction: Instruction) -> None:
@@ -306,18 +299,18 @@ class _Renderer:
         batch, rows, depth = pack.matrix.view.shape
         groups = batch * pieces(rows, LANES) * pieces(depth, BLOCK)
         arguments = [*self._matrix(pack.matrix), pack.matrix.encoding, _index(pack.result)]
-        self._launch("pack", arguments, [pack.matrix.place, pack.result], groups * self._group)
+        self._launch("pack", arguments, [pack.matrix.place, pack.result], groups * GROUP)
 
     def _matmul(self, product: Matmul) -> None:
-        tile = self._side * MICRO
+        tile = SIDE * MICRO
         groups = product.batch * pieces(product.rows, tile) * pieces(product.columns, tile)
         places = [product.left, product.right, product.result]
         arguments = [*map(_index, places), product.rows, product.columns, product.depth, product.row_stride]
-        self._launch("matmul", arguments, places, groups * self._group)
+        self._launch("matmul", arguments, places, groups * GROUP)
 
     def _reduce(self, reduction: Reduce) -> None:
         batch, rows, depth = reduction.matrix.view.shape
-        spread = min(self._group, _power_of_two(pieces(depth, BLOCK)))
+        spread = min(GROUP, _power_of_two(pieces(depth, BLOCK)))
         arguments = [*self._matrix(reduction.matrix), _index(reduction.result), reduction.opcode, spread]
         self._launch("reduce", arguments, [reduction.matrix.place, reduction.result], batch * rows * spread)
 
