@@ -1,7 +1,7 @@
-"""Who may get which blocks on a hosted network.
+"""Access control for stored files on a hosted network: which member may download which IPFS block.
 
-A node serves a block to the host and to its own wallet's machines. Any other member gets it only if the chain gives a
-reason, so a copy, a test set or a file that the node fetched by mistake stays where it is:
+A node serves any block to the host and to machines with its own wallet. Another member gets a block only if an event on
+the chain entitles that member to it. So a test set, or a file that the node fetched by mistake, stays private:
 
     a job's spec, program, certified steps, results and model                every member
     a campaign's policy, prompts, models, reference and scores               every member
@@ -9,11 +9,11 @@ reason, so a copy, a test set or a file that the node fetched by mistake stays w
     a campaign's scored submissions, and a reference that repeats some       its sponsor
     a running campaign's submissions, from the validator that holds them     its sponsor
 
-Anybody can write another person's CID on the chain, so naming a file must not be such a reason by itself. The validator
-therefore accepts a job only once its sponsor has proved that it has every block of the inputs, and scores a submission
-only once its payer has (`BlockExchange.require_possession`). A node believes what the validator has accepted or
-written, and what its own wallet has named. Before the scores, only the validator knows of such a proof, from its
-`possession_tag`.
+Anybody can write another person's CID on the chain, so merely naming a file must not entitle anybody to it. The
+validator therefore accepts a job only once its sponsor has proved that it has every block of the inputs, and scores a
+submission only once its payer has proved the same (`BlockExchange.require_possession`). A node trusts the CIDs that the
+validator has accepted or written, and those that its own wallet has named. Until a campaign is scored, only the
+validator knows of such a proof, which it records as a `possession_tag`.
 """
 
 import asyncio
@@ -61,33 +61,45 @@ _log = logging.getLogger(__name__)
 
 
 class NotEntitledError(HydraError):
-    """A hosted network does not give a job's or a campaign's rows to this wallet."""
+    """This wallet asked for the data of a job or campaign, but the hosted network does not let it read that data."""
 
 
 def describe_readers(client: ChainClient) -> str:
-    """Return who can get a submission on the client's network, as a sentence for contributors and sponsors."""
+    """Return a sentence that tells contributors and sponsors who can read submitted data on the client's network."""
     if client.rpc.host_key is None:
         return "Submissions are public."
     return "Submissions reach only the host, the sponsor, confirmed people, and members who train a model on them."
 
 
 def possession_tag(job_id: int, cid: Cid, account: str) -> str:
-    """Return the name of the tag by which a validator keeps a job's file once `account` has proved to have it."""
+    """Return the name of the block store tag that records that `account` has proved to possess the file `cid`.
+
+    A validator sets this tag for the inputs of a job, which also keeps the file from being garbage collected.
+    """
     return f"inputs/{job_id}/{cid}/{account}"
 
 
 def has_private_reference(client: ChainClient, policy: CampaignPolicy) -> bool:
-    """Return whether a campaign's reference repeats submissions, on a network that keeps those from other members."""
+    """Return whether a campaign's reference set must be kept from ordinary members of the network.
+
+    That is so on a hosted network if the reference set contains rows that people submitted to an earlier campaign.
+    """
     return client.rpc.host_key is not None and bool(policy.reference_lineage.origins)
 
 
 def row_readers(client: ChainClient, job_id: int) -> set[str]:
-    """Return the accounts, besides the host's, that may get the rows of a job or a campaign on a hosted network."""
+    """Return the accounts, besides the host's, that may read the data of a job or campaign on a hosted network.
+
+    They are the sponsor, and every trainer that has or had a seat (a place among the job's trainers).
+    """
     return {opening_event(client.history, job_id).sponsor, *enrollment_of(client, job_id).seated_in}
 
 
 def may_read_rows(host: Host, client: ChainClient, job_id: int, peer: PeerId) -> bool:
-    """Return whether a connected peer, or the node itself, may get a job's rows. On a public chain, anybody may."""
+    """Return whether `peer` may read the data of a job or campaign. On a public chain, anybody may.
+
+    `peer` is either a connected peer or this node itself.
+    """
     admission = host.node.admission
     if admission is None:
         return True
@@ -96,7 +108,11 @@ def may_read_rows(host: Host, client: ChainClient, job_id: int, peer: PeerId) ->
 
 
 async def require_reader(host: Host, client: ChainClient, job_id: int) -> None:
-    """Raise NotEntitledError if no peer would give this node the rows of a job or a campaign."""
+    """Check that this node may read the data of a job or campaign, so that a download fails early with a clear error.
+
+    Raises:
+        NotEntitledError: The network is hosted, and this node is not the host, the sponsor or one of the trainers.
+    """
     if host.node.admission is None:
         return
     await host.node.admission.wait_until_known()
@@ -116,9 +132,10 @@ class _Audience(Enum):
 
 
 class _Grant(NamedTuple):
-    """The reason to serve a `root` of the job `job`, with the blocks that it links to.
+    """Permission for an `audience` to download the block `root` of a job, and the blocks to which it links.
 
-    A grant that `is_shallow` covers a document and its parts (see `large_nodes`), but no file that the document names.
+    If `is_shallow` is set, the grant covers a document and its own parts (see `large_nodes`), but no other file that
+    the document links to.
     """
 
     job: JobOpened
@@ -129,9 +146,10 @@ class _Grant(NamedTuple):
 
 
 class BlockAccess:
-    """Tells which of a node's stored blocks the chain gives to whom. It is thread-safe, and fetches no document.
+    """Decides whether a member of a hosted network may download a block that this node stores. Thread-safe.
 
-    It goes by the client's last poll. A member that is refused because of an older view asks again.
+    The decision rests on the chain's events as of the client's last poll, and on documents that are already stored
+    here. A member that is refused because this view is out of date asks again later.
     """
 
     def __init__(self, host: Host, client: ChainClient) -> None:
@@ -144,9 +162,11 @@ class BlockAccess:
         self._grants: dict[bytes, tuple[_Grant, ...]] = {}  # by the digest of a block
 
     def allows(self, account: str, cid: Cid) -> bool:
-        """Return whether the member with this checksummed address may get a block. Blocking."""
+        """Return whether the member with the checksummed address `account` may download the block `cid`. Blocking."""
         if self._is_granted(account, cid):
             return True
+        # Grants are brought up to date only after a miss, so that serving a large file does not scan the events for
+        # every block.
         with self._updating:
             self._read_events()
             self._index_blocks()

@@ -1,4 +1,8 @@
-"""Reward claims against each job's latest Merkle root and evidence document."""
+"""Look up and claim the rewards that a wallet has earned in jobs and campaigns.
+
+The chain stores only the Merkle root of a job's rewards. To claim, a node downloads the document that lists the
+rewards, rebuilds the tree, and sends the proof of its own entry.
+"""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -19,18 +23,26 @@ from hydra_node.protocol.campaigns.documents import campaign_terms
 
 
 def final_result(history: EventStore, job_id: int) -> Result | None:
-    """Return a job's latest final result, if any."""
+    """Return a job's latest result that can no longer be appealed, or None if it has none yet."""
     settled = history.find(RoundSettled, job_id=job_id)
     return settled[-1].result if settled else None
 
 
 def latest_evidence(history: EventStore) -> dict[int, str]:
-    """Return the evidence CID of the latest final result, by job ID."""
+    """Return, by job ID, the CID of the document that lists the rewards of each job's latest final result."""
     return {event.job_id: event.result.evidence_cid for event in history.find(RoundSettled)}
 
 
 async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> RewardTree | None:
-    """Fetch the job's current reward tree, or return None if it has awarded nothing."""
+    """Download the Merkle tree of a job's rewards, and verify it against the root on chain.
+
+    Returns:
+        The tree, or None if the job has awarded nothing yet.
+
+    Raises:
+        StorageError: The document with the rewards is unavailable.
+        InvalidRewardsError: The document does not match the root.
+    """
     await asyncio.to_thread(client.history.refresh)
     result = final_result(client.history, job_id)
     if result is None or result.root == NO_ROOT:
@@ -40,13 +52,20 @@ async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Rew
 
 
 async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int) -> int:
-    """Claim the client's reward and return the wei paid to it."""
+    """Claim the unpaid reward of the client's wallet in one job, and return the amount paid in wei, which may be 0."""
     tree = await reward_tree(client, ipfs, job_id)
     return 0 if tree is None else await asyncio.to_thread(claim, client, tree, client.address)
 
 
 def settle_bonds(client: ChainClient, **filters: int) -> None:
-    """Settle the bonds that this account paid in ended campaigns. `filters` selects `Committed` events. Blocking."""
+    """Settle the deposits that this wallet paid with its submissions to campaigns that have ended. Blocking.
+
+    The contract decides whether each deposit (bond) is refunded or forfeited.
+
+    Args:
+        client: A client with a wallet.
+        **filters: Required fields of the submissions' `Committed` events, such as `job_id=3`.
+    """
     history = client.history
     settled = {event.submission_id for event in history.find(BondSettled, payer=client.address)}
     for event in history.find(Committed, final=False, payer=client.address, **filters):
@@ -61,14 +80,19 @@ def settle_bonds(client: ChainClient, **filters: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class RewardAmounts:
-    """Nonzero amounts in wei by job ID, and the jobs without valid evidence."""
+    """The rewards of one wallet across jobs.
+
+    Attributes:
+        amounts: The amount in wei by job ID. Jobs with an amount of zero are left out.
+        unreadable: The IDs of the jobs whose list of rewards could not be downloaded or verified.
+    """
 
     amounts: Mapping[int, int]
     unreadable: tuple[int, ...]
 
 
 async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> RewardAmounts:
-    """Settle this account's bonds, claim its rewards from every job, and return the rewards paid."""
+    """Settle this wallet's submission deposits, claim its rewards from every job, and return the rewards paid."""
     await asyncio.to_thread(client.history.refresh)
     await asyncio.to_thread(settle_bonds, client)
     trees, unreadable = await _fetch_trees(client, ipfs, latest_evidence(client.history))
@@ -77,7 +101,7 @@ async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> RewardAmoun
 
 
 async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: Iterable[int]) -> RewardAmounts:
-    """Return the unclaimed rewards of `account`."""
+    """Return the rewards that `account` has earned in the given `jobs` but not yet claimed. No transaction is sent."""
     trees, unreadable = await _fetch_trees(client, ipfs, jobs)
     amounts = {}
     for job, tree in trees.items():

@@ -1,6 +1,6 @@
-"""The learning curve: the losses that trainers sign with their contributions.
+"""The curve of a job's training loss, built from the losses that trainers sign together with their gradients.
 
-Values are integers in millionths, so that all validators compute the same curve.
+Losses are stored as integers in millionths, so that all validators compute exactly the same curve.
 """
 
 import math
@@ -18,14 +18,14 @@ _Value = Annotated[int, Meta(ge=0, le=_MAX_VALUE)]
 
 
 class StepMetrics(Struct, frozen=True):
-    """The mean `loss` of the samples of the zero-based `step`."""
+    """The mean training `loss` of one zero-based `step`, in millionths, or None if the loss was not finite."""
 
     step: int
     loss: int | None
 
 
 class Point(Struct, frozen=True, array_like=True):
-    """The mean of `count` values, the last of which was measured after `step` steps."""
+    """One point of a loss curve: the mean loss `value`, in millionths, of `count` steps that end after `step` steps."""
 
     step: _Count
     value: _Value
@@ -33,21 +33,21 @@ class Point(Struct, frozen=True, array_like=True):
 
 
 Curve = Annotated[tuple[Point, ...], Meta(max_length=MAX_POINTS)]
-"""Points in ascending order of steps."""
+"""A job's loss curve: at most `MAX_POINTS` points, in ascending order of steps."""
 
 
 def to_fixed(value: float | None) -> int | None:
-    """Convert a loss to millionths within bounds, or to None if it is not finite."""
+    """Convert a loss to integer millionths, clamped to the valid range. Return None unless it is finite."""
     return round(min(max(0.0, value * SCALE), _MAX_VALUE)) if value is not None and math.isfinite(value) else None
 
 
 def extend(curve: Curve, metrics: Sequence[StepMetrics], steps: int) -> Curve:
-    """Append later steps to a curve.
+    """Return a loss curve with further training steps appended, averaging the steps that fall on the same point.
 
     Args:
         curve: The points so far.
-        metrics: The metrics of each new step, in ascending order.
-        steps: The job's total steps, which are divided into `MAX_POINTS` intervals of one point each.
+        metrics: The loss of each new step, in ascending order of steps.
+        steps: The job's total number of steps, which is divided into `MAX_POINTS` intervals of one point each.
     """
 
     def interval(step: int) -> int:

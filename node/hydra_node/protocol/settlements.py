@@ -1,4 +1,9 @@
-"""Read a job's results and the documents that they name."""
+"""Read the results on which validators vote, and the document that details a training job's result.
+
+A job is paid in *rounds*. In each round, the validators vote on a result, which consists of the Merkle root of all
+rewards so far and the CID of a document with the details. A result is *proposed* at first, and *settled* once it can no
+longer be appealed.
+"""
 
 import contextlib
 from collections.abc import Iterator
@@ -21,31 +26,45 @@ from hydra_node.protocol.learning_curve import Curve
 
 
 class InvalidSettlementError(RefusedInputError):
-    """A result's document is malformed or contradicts the result."""
+    """The document behind a training job's result is malformed, or its rewards differ from those on chain."""
 
 
 class ResultUnavailableError(ContentNotFoundError):
-    """Part of a job's result could not be fetched, which says nothing about what the job produced."""
+    """A file of a job's result could not be downloaded from any peer. The result may still exist on an offline node."""
 
 
 class AccusationVerdict(NamedTuple):
-    """An entry of a training result: slash the `culprit` of an accusation or, without one, burn the accuser's bond."""
+    """The validators' decision on one accusation of cheating, as it is listed in a training result's penalties.
+
+    Attributes:
+        accusation: The number of the accusation within its job.
+        culprit: The address of the trainer whose stake is slashed. The zero address dismisses the accusation, which
+            burns the accuser's deposit.
+    """
 
     accusation: int
     culprit: str = "0x" + "00" * 20
 
     def encode(self) -> int:
-        """Return the word that `TrainingRegistry` reads."""
+        """Pack the verdict into the 256-bit integer that the `TrainingRegistry` contract reads."""
         return self.accusation << 160 | int(self.culprit, 16)
 
     @classmethod
     def decode(cls, word: int) -> Self:
+        """Unpack a verdict from the integer that `encode` returns."""
         accusation, culprit = divmod(word, 2**160)
         return cls(accusation, f"0x{culprit:040x}")
 
 
 class TrainerStatement(msgspec.Struct, frozen=True):
-    """A trainer's `samples` in certified records so far, all of which are paid, and its `offense`, if any."""
+    """One trainer's entry in the result of a training job.
+
+    Attributes:
+        account: The trainer's address, in lowercase.
+        peer: The trainer's peer ID.
+        samples: How many samples it has processed in certified steps so far. All of them are paid.
+        offense: What it was convicted of, as a phrase that follows "it", or "" if it was not convicted.
+    """
 
     account: str
     peer: str = ""
@@ -53,28 +72,31 @@ class TrainerStatement(msgspec.Struct, frozen=True):
     offense: str = ""
 
     def summary(self) -> dict[str, Any]:
-        """Return the fields for JSON output."""
+        """Return the trainer's account, paid samples and offense as a dictionary for JSON output."""
         return {"account": self.account, "samples": self.samples, "offense": self.offense}
 
     def explain(self) -> str:
-        """Say what was paid, and why the trainer was banned, which costs its stake."""
+        """Return a line that tells the trainer how many samples were paid and, if it was banned from the job, why."""
         paid = f"{self.samples:,} certified samples paid"
         return f"{paid}; banned: it {self.offense}" if self.offense else paid
 
 
 class SettlementDocument(msgspec.Struct, frozen=True):
-    """The evidence document of a training round. Everything in it is cumulative.
+    """The details behind a training job's result: who is paid how much, for which steps, and for which model.
+
+    Validators publish one such document on IPFS each time that they vote on the job's pay. All of its figures are
+    cumulative since the start of the job.
 
     Attributes:
-        leaves: The leaves of the rewards tree.
-        trainers: Everyone who has certified samples or an offense.
+        leaves: The leaves of the Merkle tree of rewards, one for each paid account.
+        trainers: An entry for every trainer that has certified samples or an offense.
         steps: The number of steps that are paid.
         segments: The number of certificates that cover the paid steps.
-        model: CID of the parameters after the paid steps. Only a closing round names it.
+        model: The CID of the parameters after the paid steps. Only the job's last result names it.
         false_steps: The paid steps that an accusation has proved false. The model includes their updates.
-        losses: What the trainers signed as their losses.
-        replayed_steps: How many of the paid steps the validator of a hosted network reports to have replayed in full.
-            None before the closing round, on other chains, and at the audit rates 0 and 1.
+        losses: The curve of the training losses that the trainers signed.
+        replayed_steps: How many of the paid steps the validator of a hosted network reports to have recomputed in full.
+            It is None before the last result, on other chains, and at the audit rates 0 and 1.
     """
 
     leaves: list[Any]
@@ -87,24 +109,34 @@ class SettlementDocument(msgspec.Struct, frozen=True):
     replayed_steps: int | None = None
 
     def statement(self, account: str) -> TrainerStatement:
+        """Return the entry of the trainer with the address `account`, or an empty entry if the document has none."""
         return next((each for each in self.trainers if each.account == account.lower()), TrainerStatement(account))
 
     def rewards(self) -> dict[str, int]:
-        """Return the cumulative rewards in wei, by lowercase wallet."""
+        """Return each account's cumulative reward in wei, keyed by its lowercase address."""
         return {leaf["account"].lower(): int(leaf["cumulative"]) for leaf in self.leaves}
 
     def tree(self, settled: RoundSettled | ResultProposed) -> RewardTree:
-        """Return the reward tree. Raises InvalidRewardsError unless it has the settled root."""
+        """Rebuild the Merkle tree of rewards, from which claims are proved.
+
+        Raises:
+            InvalidRewardsError: The tree's root is not the one in the event `settled`.
+        """
         return RewardTree.from_document(settled.job_id, {"leaves": self.leaves}, settled.result.root)
 
 
 def settled_rounds(history: EventStore, job_id: int) -> list[RoundSettled]:
-    """Return a job's `RoundSettled` events, whose results can no longer be appealed, in order."""
+    """Return the `RoundSettled` events of a job, oldest first. Each holds a result that can no longer be appealed."""
     return history.find(RoundSettled, job_id=job_id)
 
 
 def round_stage(history: EventStore, job_id: int) -> VoteOpened | ResultProposed | None:
-    """Return a job's running vote, or its result that can be appealed, or None between rounds."""
+    """Return the event that shows how far the validators' current vote on a job's pay has come.
+
+    Returns:
+        `VoteOpened` while validators vote, `ResultProposed` while their result can be appealed, or None if no vote is
+        under way.
+    """
     kinds = (VoteOpened, ResultProposed, RoundSettled, RoundFailed)
     stages = [event for kind in kinds for event in history.find(kind, job_id=job_id)]
     latest = max(stages, key=ContractEvent.position, default=None)
@@ -117,7 +149,17 @@ def round_stage(history: EventStore, job_id: int) -> VoteOpened | ResultProposed
 
 @contextlib.contextmanager
 def explain_missing_result(history: EventStore, job_id: int, what: str, alternative: str = "") -> Iterator[None]:
-    """Raise ResultUnavailableError about `what` if no peer provides content. `alternative` extends the remedy."""
+    """Turn a failed download of a job's files within the block into an error that says how long validators keep them.
+
+    Args:
+        history: The chain's events.
+        job_id: The job or campaign to which the files belong.
+        what: The subject of the error message, such as "the model of job 3".
+        alternative: Text to append to the remedy.
+
+    Raises:
+        ResultUnavailableError: The block raised `ContentNotFoundError`.
+    """
     try:
         yield
     except ContentNotFoundError as error:
@@ -130,12 +172,17 @@ def explain_missing_result(history: EventStore, job_id: int, what: str, alternat
 
 
 def read(ipfs: IpfsClient, settled: RoundSettled | ResultProposed, timeout: float | None = None) -> SettlementDocument:
-    """Return the document of a `RoundSettled` or `ResultProposed` event, like `fetch`."""
+    """Download and verify the document behind the training result in the event `settled`. Blocking; see `fetch`."""
     return fetch(ipfs, settled.job_id, settled.result, timeout)
 
 
 def fetch(ipfs: IpfsClient, job_id: int, result: Result, timeout: float | None = None) -> SettlementDocument:
-    """Return a result's document. Blocking; raises ContentNotFoundError or InvalidSettlementError."""
+    """Download the document behind a training job's `result`, and check that its rewards match that result. Blocking.
+
+    Raises:
+        ContentNotFoundError: No peer provided the document.
+        InvalidSettlementError: The document is malformed, or its rewards have another Merkle root or total.
+    """
     try:
         document = msgspec.convert(ipfs.get_node(Cid.parse(result.evidence_cid), timeout=timeout), SettlementDocument)
         tree = RewardTree.from_document(job_id, {"leaves": document.leaves}, result.root)

@@ -1,4 +1,8 @@
-"""A sponsor's terms, their defaults, and the checks that run before any funds move."""
+"""Default values and checks for the reward, fee and deadlines with which a sponsor opens a job or a campaign.
+
+The checks run before any funds move, so that a sponsor does not pay the opening fee for a job that cannot succeed.
+Amounts are in wei, the smallest unit of the network's token.
+"""
 
 import math
 from collections.abc import Callable
@@ -16,7 +20,10 @@ USUAL_STAKE_MULTIPLE = 100
 BONDS_PER_STAKE = 50
 MIN_DEFAULT_WINDOW = 300
 HOSTED_SPARE_SECONDS = 7 * 24 * 3600
-"""The time that a hosted job or campaign has to spare by default. The clock runs on while nobody can reach the host."""
+"""The extra time that a job or campaign on a hosted network gets by default.
+
+It is a week, because the chain's clock runs on while nobody can reach the host.
+"""
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
 STRANGER_FEE_DIVISOR = 4  # SubmissionRegistry admits a base fee of up to the reward divided by this
 # The options that set the terms, by the names under which the contracts refuse them.
@@ -34,18 +41,18 @@ _OPTIONS = {
 
 
 class InvalidTermsError(HydraError):
-    """A campaign or job could not complete under these terms."""
+    """The reward, stake, size or deadlines that a sponsor chose would not let the job or campaign complete."""
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """The terms that campaigns and training jobs share.
+    """The money and time that a sponsor offers, for either a campaign or a training job.
 
     Attributes:
-        reward: Wei to escrow, including `validator_fee`. The opening fee is charged in addition.
-        validator_fee: Wei for all validators together.
-        duration: Seconds from the committee's acceptance to the end of work.
-        window: Seconds for the acceptance, and for each phase of a vote.
+        reward: The wei to escrow, including `validator_fee`. The opening fee is charged in addition.
+        validator_fee: The wei for all validators together.
+        duration: The seconds from the validators' acceptance of the job to the end of work.
+        window: The voting window: the seconds that validators have to accept the job, and for each phase of a vote.
     """
 
     reward: int
@@ -54,26 +61,30 @@ class Offer:
     window: int
 
     def job_terms(self, spec_hash: bytes, spec_cid: str) -> JobTerms:
-        """Return the on-chain terms for a specification."""
+        """Return the contracts' struct for this offer, given the SHA-256 and the CID of the job's spec or policy."""
         return JobTerms(spec_hash, spec_cid, self.reward, self.validator_fee, self.duration, self.window)
 
 
 def default_fee(client: ChainClient, reward: int) -> int:
-    """Return the default validator fee for a reward, in wei."""
+    """Return the default fee for a job's validators, in wei: 5% of `reward`, or the contracts' minimum if higher."""
     return max(reward * DEFAULT_FEE_PERCENT // 100, client.escrow.limits().min_validator_fee)
 
 
 def usual_stake(client: ChainClient) -> int:
-    """Return a trainer's usual stake in wei: 100 tokens, or less where the minimum is under one, as on a testnet."""
+    """Return the stake that a trainer is normally expected to have, in wei.
+
+    That is 100 tokens, or 100 times the contracts' minimum if the minimum is under one token, as on a testnet. It is
+    never less than the minimum.
+    """
     lowest = client.training.min_trainer_stake()
     return max(lowest, USUAL_STAKE_MULTIPLE * min(lowest, client.currency.unit))
 
 
 def default_bond(client: ChainClient, *, invited_only: bool = False) -> int:
-    """Return the default bond of a submission, in wei.
+    """Return the default deposit that a contributor pays with each submission to a campaign, in wei.
 
-    A hosted campaign for invited people has none. The host would pay the bonds itself, and would then send a
-    transaction for each of thousands of submissions to get them back.
+    A campaign on a hosted network that is `invited_only` has none. The host would pay the deposits itself, and would
+    then send a transaction for each of thousands of submissions to get them back.
     """
     if invited_only and client.deployment.chain_id == HOSTED_CHAIN:
         return 0
@@ -81,7 +92,11 @@ def default_bond(client: ChainClient, *, invited_only: bool = False) -> int:
 
 
 def default_window(client: ChainClient, needed: float) -> int:
-    """Return the default window for a job whose phases need this many seconds."""
+    """Return the default voting window in seconds, for a job whose validators need `needed` seconds for each phase.
+
+    The voting window is the time allowed for accepting a job and for each phase of a vote. The result allows for the
+    chain's finality, and is never less than `needed`, even if that exceeds the contracts' maximum.
+    """
     limits = client.escrow.limits()
     # Validators act on a job only once its block is final, which on some chains takes longer than a small job's phase.
     ample = min(max(needed, MIN_DEFAULT_WINDOW) + finality_seconds(client), limits.max_window)
@@ -89,12 +104,12 @@ def default_window(client: ChainClient, needed: float) -> int:
 
 
 def spare_seconds(client: ChainClient, usual: int) -> int:
-    """Return the default time for participants to find a job or a campaign: the `usual` seconds, or a hosted week."""
+    """Return the default time that participants get to find a job or campaign: `usual`, or a week if it is hosted."""
     return HOSTED_SPARE_SECONDS if client.deployment.chain_id == HOSTED_CHAIN else usual
 
 
 def finality_seconds(client: ChainClient) -> int:
-    """Return how long the latest final block took to become final."""
+    """Return about how many seconds a block of this chain takes to become final, from recent blocks. Blocking."""
     eth = client.rpc.w3.eth
     latest = eth.get_block("latest")
     final = eth.get_block(max(1, latest["number"] - finality_depth(client.deployment.chain_id)))
@@ -102,18 +117,22 @@ def finality_seconds(client: ChainClient) -> int:
 
 
 def validator_stake(client: ChainClient) -> int:
-    """Return the matured stake of all validators, in wei."""
+    """Return the total stake of all validators, in wei, counting only stake that is old enough to vote. Blocking."""
     return client.stakes.total_weight_at(chain_time(client.rpc) - 1)
 
 
 def committee_collateral(client: ChainClient, reward: int) -> int:
-    """Return the stake that a whole committee allocates to a job with this reward, in wei."""
+    """Return the wei of stake that the validators of a job must lock in total, given the job's `reward`. Blocking."""
     committees = client.committees
     return reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
 
 
 def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> None:
-    """Raise InvalidTermsError or HydraError if the terms are invalid."""
+    """Check that the contracts would accept a campaign's terms, and that validators have the stake to back it.
+
+    Raises:
+        InvalidTermsError: A term is out of range, or the validators' stake is too small for the reward.
+    """
     limits = client.escrow.limits()
     if not limits.min_window <= offer.duration <= limits.max_duration:
         raise InvalidTermsError(
@@ -125,7 +144,17 @@ def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> N
 
 
 def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:
-    """Raise InvalidTermsError or HydraError if the terms are invalid for a job of `samples` in total."""
+    """Check that a training job's reward covers its work, and that the contracts and validators can accept the job.
+
+    Args:
+        client: A connection to the chain. No transaction is sent.
+        offer: The reward, fee and deadlines.
+        terms: The pay for each sample, the trainers' stake and their number.
+        samples: The number of samples in all steps of the job together.
+
+    Raises:
+        InvalidTermsError: The reward is too small, a term is out of range, or the validators' stake is too small.
+    """
     currency = client.currency
     needed = samples * terms.rate_per_sample + offer.validator_fee
     if offer.reward < needed:
@@ -139,8 +168,9 @@ def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samp
 
 
 def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms], None], bond: int = 0) -> None:
-    """Check the bounds, and that the validators can back the reward and still have a `bond` left."""
+    """Run the contract's check of the terms, and check that validators can back the reward and still post `bond`."""
     try:
+        # The spec is not published yet. Its hash and CID do not affect the bounds, so placeholders stand in.
         check_bounds(offer.job_terms(bytes(32), "pending"))
     except RevertedError as error:
         option = _OPTIONS.get(error.error_args.get("name", ""))

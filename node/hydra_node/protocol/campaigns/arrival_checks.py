@@ -1,11 +1,11 @@
-"""What a validator has found out about a campaign's submissions so far (protocol `checks/1`).
+"""Share a validator's preliminary checks of submissions while a campaign is still open (protocol `checks/1`).
 
-A validator checks each submission when it arrives, so that people can review a campaign while it is open. A check is
+A validator checks each submission when it arrives, so that people can review a campaign before it closes. A check is
 one validator's advice, and decides no pay: the final scores use a seed that is drawn only after the campaign closes.
 The validator keeps its checks for as long as it keeps the campaign's data.
 
-A request names submissions, and the response holds those of them that the validator has checked. Neither side has a
-session to lose, and a caller can turn to another validator at any time.
+A request names submissions, and the response holds the checks that the validator has of them. Neither side keeps a
+session, so a caller can turn to another validator at any time.
 """
 
 import asyncio
@@ -38,12 +38,14 @@ _log = logging.getLogger(__name__)
 
 
 class CheckedItem(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The check of one item.
+    """A validator's preliminary check of one submitted item, made when the submission arrived.
 
     Attributes:
         reason: Why the validator would reject the item, such as "near-duplicate", or "" if it would accept the item.
-        anomaly: How unlike the reference the item is, according to the anomaly detector. It is 0 without a detector.
-        clip: The measures of a recording, for `quality.assess_clips`. Other items and malformed ones have none.
+        anomaly: How unlike the reference set the item is, according to the anomaly detector. It is 0 without a
+            detector.
+        clip: The acoustic measures of a recording, for `clip_quality.assess_clips`. Other items and malformed ones have
+            none.
     """
 
     reason: Annotated[str, Meta(max_length=100)]
@@ -52,7 +54,13 @@ class CheckedItem(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class CheckedSubmission(Document, frozen=True, kw_only=True):
-    """The check of the submission with an on-chain `id`. It has no `items` if a `fault` rejects all of them."""
+    """A validator's preliminary check of one submission, made on arrival. It is advice, and decides no pay.
+
+    Attributes:
+        id: The submission's ID on chain.
+        fault: Why the whole submission would be rejected, or "".
+        items: The check of each item. It is empty if there is a `fault`.
+    """
 
     id: Annotated[int, Meta(ge=0)]
     fault: Annotated[str, Meta(max_length=200)] = ""
@@ -67,13 +75,13 @@ class _Request(Document, frozen=True, kw_only=True):
 def serve_checks(
     host: Host, read: Callable[[int, Sequence[int]], list[CheckedSubmission]], may_read: Callable[[int, PeerId], bool]
 ) -> None:
-    """Answer `fetch_checks` as a validator.
+    """As a validator, answer peers' requests for its preliminary checks of submissions, for as long as the node runs.
 
     Args:
         host: The validator's node.
         read: Returns the stored checks, given a campaign and IDs of submissions. It is called in a thread, and may
             return only the first few checks if they are large.
-        may_read: Returns whether the rows of a campaign may reach a peer. Other peers get an empty answer.
+        may_read: Returns whether a peer may read a campaign's data. Other peers get an empty answer.
     """
     serving = HandlerThreads("checks", host.node.subnet, threads=1)
 
@@ -95,7 +103,7 @@ def serve_checks(
 async def fetch_checks(
     host: Host, validators: Iterable[PeerId], campaign: int, submissions: Iterable[int]
 ) -> AsyncIterator[list[CheckedSubmission]]:
-    """Yield, in batches, the checks that a campaign's validators have of the `submissions` with these IDs.
+    """Ask a campaign's `validators` for their preliminary checks of the `submissions` with these IDs, in batches.
 
     A submission is left out if no validator that can be reached has checked it yet. Ask for it again later.
     """

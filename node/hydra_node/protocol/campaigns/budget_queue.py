@@ -1,10 +1,11 @@
-"""The queue for a campaign's budget, as the chain's events show it.
+"""Track how much of a campaign's budget is already reserved, from the chain's events.
 
-An invitation takes a place when it is made, and a stranger when it commits. Places join only at the end, so the items
-that the budget covers on arrival are *guaranteed*: each that validators accept is paid, whatever others do later.
-A commitment leaves the queue if it is revoked before the campaign closes, or not revealed in time.
+The budget is handed out in order of arrival. An invitation joins the queue when the sponsor makes it, and an uninvited
+contributor (a *stranger*) joins when it commits to a submission. Entries join only at the end, so the items that the
+budget covers on arrival are *guaranteed*: each that validators accept is paid, whatever others do later. A submission
+leaves the queue if it is revoked before the campaign closes, or is not revealed in time.
 
-Every upload and every poll of a phone asks how much room is left. A campaign has thousands of commitments, so the
+Every upload and every poll of a phone asks how much room is left. A campaign has thousands of submissions, so the
 answers come from `IntakeTotals`, which each new event updates, and not from a search of the campaign's history.
 """
 
@@ -28,15 +29,18 @@ _EXPIRIES_PER_TRANSACTION = 100
 
 @dataclass(slots=True)
 class IntakeTotals:
-    """What a campaign has taken in. An invitation is named by its key, and all strangers by the zero address.
+    """Running totals of the submissions to one campaign.
+
+    A submission is first *committed*, which puts its hash on chain, and then *revealed*. The totals that are kept by
+    invitation use the invitation's key, and the zero address for all uninvited contributors together.
 
     Attributes:
         submissions: The number of commitments. Like `items`, it never falls, and the campaign's terms bound it.
-        items: The items of all commitments.
+        items: The number of items in all commitments.
         unrevealed: The commitments that are not revealed, revoked or expired, by ID. Some may be overdue.
         latest: The last commitment, by invitation.
-        standing_items: The items that have not expired or been revoked before the close, by invitation.
-        fees: The wei that the commitments have burned, by payer.
+        standing_items: The number of items that have not expired or been revoked before the close, by invitation.
+        fees: The wei that the commitments have burned as fees, by payer.
     """
 
     submissions: int = 0
@@ -48,7 +52,10 @@ class IntakeTotals:
 
 
 def intake_of(history: EventStore, campaign: int) -> IntakeTotals:
-    """Return a campaign's totals as of the history's last refresh. Other callers share them, so do not change them."""
+    """Return the running totals of a campaign's submissions, as of the last refresh of `history`.
+
+    The result is shared with other callers, so do not change it.
+    """
     return history.fold(_TOTALS, history, job_id=campaign)
 
 
@@ -76,10 +83,10 @@ _TOTALS = Fold((Committed, Revealed, Revoked, Expired), IntakeTotals(), _add_int
 
 
 def reveal_deadline(history: EventStore, commit: Committed) -> int:
-    """Return the chain time from which a commitment can no longer be revealed.
+    """Return the chain time from which a committed submission can no longer be revealed, and so is lost.
 
-    That is one window after the commitment. On a hosted network, it is no sooner than the campaign's close, because the
-    clock runs on while a contributor cannot reach the host.
+    That is one voting window after the commitment. On a hosted network, it is no sooner than the campaign's close,
+    because the clock runs on while a contributor cannot reach the host.
     """
     job = job_state(history, commit.job_id)
     one_window_later = commit.timestamp + job.window
@@ -87,7 +94,10 @@ def reveal_deadline(history: EventStore, commit: Committed) -> int:
 
 
 def is_queued(history: EventStore, commit: Committed) -> bool:
-    """Return whether a commitment will be scored, provided that it is revealed in the time that it has left."""
+    """Return whether a committed submission still holds its share of the budget, and so can be scored.
+
+    It does unless it was revoked before the campaign closed, or has missed the deadline for its reveal.
+    """
     if history.find(Revoked, submission_id=commit.submission_id, deferred=False):
         return False
     is_revealed = bool(history.find(Revealed, submission_id=commit.submission_id))
@@ -95,25 +105,34 @@ def is_queued(history: EventStore, commit: Committed) -> bool:
 
 
 def wanted_items(history: EventStore, campaign: int) -> int:
-    """Return how many ordinary items a campaign's budget pays for."""
+    """Return how many items a campaign's reward pays for after the validators' fee, at its price without bonuses."""
     job = job_state(history, campaign)
     return (job.reward - job.validator_fee) // campaign_terms(history, campaign).price
 
 
 def free_items(history: EventStore, campaign: int) -> int:
-    """Return how many items the next place can be guaranteed. The registry agrees after `expire_overdue`."""
+    """Return how many items of a campaign's budget are not yet reserved by invitations or by others' submissions.
+
+    Overdue submissions count as gone. The contract agrees with that once `expire_overdue` has run.
+    """
     queued = queued_items(history, campaign, ZERO_ADDRESS) + invited_items(history, campaign).total()
     return max(0, wanted_items(history, campaign) - queued)
 
 
 def free_unchecked_items(history: EventStore, campaign: int) -> int:
-    """Return how many unchecked items fit under the cap for strangers, even if all earlier ones are unchecked too."""
+    """Return how many more items of uninvited contributors are sure to be paid even if the scorer cannot check them.
+
+    Such items can earn only `UNCHECKED_PERCENT` of the budget. The result assumes that all earlier ones are unchecked.
+    """
     cap = wanted_items(history, campaign) * UNCHECKED_PERCENT // 100
     return max(0, cap - queued_items(history, campaign, ZERO_ADDRESS))
 
 
 def queued_items(history: EventStore, campaign: int, invitation: str) -> int:
-    """Return the items of the commitments that have a place under an invitation's key. Strangers' key is zero."""
+    """Return the number of items in a campaign's live submissions under the invitation with the key `invitation`.
+
+    Revoked, expired and overdue submissions do not count. Pass the zero address for all uninvited contributors.
+    """
     overdue = sum(each.item_count for each in _overdue(history, campaign) if each.invitation == invitation)
     return intake_of(history, campaign).standing_items[invitation] - overdue
 
@@ -127,7 +146,10 @@ def _overdue(history: EventStore, campaign: int) -> list[Committed]:
 
 
 def invited_items(history: EventStore, campaign: int) -> Counter[str]:
-    """Return the items that each invitation sets aside, by its key. Other callers share them, so do not change them."""
+    """Return how many items each of a campaign's invitations reserves, by the invitation's key.
+
+    The result is shared with other callers, so do not change it.
+    """
     return history.fold(_INVITED_ITEMS, job_id=campaign)
 
 
@@ -145,9 +167,9 @@ _INVITED_ITEMS = Fold((Invited, InvitationRevoked), Counter[str](), _add_invited
 
 
 def expire_overdue(client: ChainClient, campaign: int) -> None:
-    """Free the places of the commitments that were not revealed in time. Blocking.
+    """Send transactions that release the budget held by submissions that were not revealed in time. Blocking.
 
-    A contract cannot act when a time has come, so whoever is about to take a place calls this first.
+    A contract cannot act by itself when a deadline passes, so whoever is about to reserve budget calls this first.
     """
     client.history.refresh()
     overdue = [each.submission_id for each in _overdue(client.history, campaign)]

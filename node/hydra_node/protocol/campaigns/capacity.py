@@ -1,7 +1,10 @@
-"""The resources that a full campaign needs. Sponsors derive their defaults from the model that validators enforce.
+"""Estimate the memory, disk and time that a validator needs to score a campaign that is completely full.
 
-A committee member checks each submission on arrival, and has little left to do when the campaign closes. The window
-still allows for all of the work, because a juror, or a member that has been offline, starts from nothing.
+Sponsors choose a campaign's limits from these estimates, and validators decline a campaign by the same estimates, so a
+campaign with default limits is accepted.
+
+A validator checks each submission on arrival, and has little left to do when the campaign closes. The voting window
+still allows for all of the work, because a juror, or a validator that has been offline, starts from nothing.
 """
 
 import math
@@ -47,18 +50,23 @@ _SMALLER = "lower --items, --max-items, --max-submissions or the size of an item
 
 
 def payload_limit(view: RowView, count: int) -> int:
-    """Return the most bytes that `count` packed items may take."""
+    """Return the maximum size in bytes of a packed submission of `count` items with the columns of `view`."""
     return items.payload_limit(view.item_bytes, count)
 
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """A campaign with as many submissions and items as its terms admit.
+    """The size limits of a campaign, and the resources that a validator needs if submissions reach those limits.
 
     Attributes:
-        model_bytes: The size of each pretrained model, by role.
-        usual_item_bytes: The average size that the sponsor expects, if validators believe the sponsor. Only a hosted
-            network's validator does. With 0, every item counts at the largest size that the columns admit.
+        view: The campaign's columns.
+        reference_items: The number of items in the sponsor's reference set.
+        max_submissions: The maximum number of submissions.
+        max_items: The maximum number of items in one submission.
+        model_bytes: The size of each pretrained model that the scorer uses, by role.
+        max_total_items: The maximum number of items in all submissions together.
+        usual_item_bytes: The average size of an item that the sponsor expects. Only the validator of a hosted network
+            believes it. With 0, every item counts at the largest size that the columns admit.
     """
 
     view: RowView
@@ -71,15 +79,17 @@ class Capacity:
 
     @property
     def submitted_items(self) -> int:
+        """The number of items that contributors have submitted once the campaign is full."""
         return min(self.max_total_items, self.max_submissions * self.max_items)
 
     @property
     def rows(self) -> int:
+        """The number of items that the scorer processes in a full campaign, including those of the reference set."""
         return self.reference_items + self.submitted_items
 
     @property
     def disk_bytes(self) -> int:
-        """The submissions and the models, and the features that a validator caches until the campaign ends."""
+        """The disk space that a validator needs for a full campaign: its submissions, models and cached features."""
         per_item = _INDEX_BYTES + _INDEX_COPIES * self._width
         if self.view.modality == "audio":
             per_item += math.ceil(_FINGERPRINT_SHARE * self._mean_item_bytes)
@@ -97,7 +107,10 @@ class Capacity:
 
     @property
     def memory_bytes(self) -> int:
-        """The reference and what is fitted on it, one submission, the index of copies, and the models."""
+        """The memory that a validator needs to score a full campaign.
+
+        It holds the reference set and what is fitted to it, one submission, the index of duplicates, and the models.
+        """
         reference = self.reference_items * (2 * self.view.item_bytes + 40 * self._width)
         submission = _PAYLOAD_COPIES * payload_limit(self.view, self.max_items)
         index = self.rows * (_INDEX_BYTES + _INDEX_COPIES * self._width)
@@ -105,7 +118,7 @@ class Capacity:
 
     @property
     def model_seconds(self) -> float:
-        """The time that the pretrained models may need for one item, on one core."""
+        """The estimated seconds that the scorer's pretrained models need for one item, on one core."""
         if not self._learns:
             return 0.0
         if self.view.modality == "audio":
@@ -124,7 +137,7 @@ class Capacity:
 
     @property
     def compute_seconds(self) -> float:
-        """Scoring time on one core. The search for copies compares all pairs of items."""
+        """The estimated seconds that a validator needs to score a full campaign, on one core."""
         known = min(self.reference_items, _LABEL_ITEMS)
         per_label = _SECONDS_PER_PRODUCT * known * (known + min(known, self.view.classes))
         decoding = _SECONDS_PER_CELL * len(self.view.columns) + _SECONDS_PER_BYTE * self.view.item_bytes
@@ -136,6 +149,7 @@ class Capacity:
         if self.view.modality == "audio":
             per_item += _CLIP_SECONDS + _SECONDS_PER_CLIP_BYTE * self._mean_item_bytes
         per_pair = 3e-8 + 1e-10 * self._width
+        # The search for duplicates compares all pairs of items, so this grows with the square of their number.
         scoring = self.rows * (per_item + per_pair * self.rows)
         loading = _LOADING_SECONDS if self.model_bytes else 0
         return loading + scoring + self.max_submissions * (_SUBMISSION_SECONDS if self._learns else 0)
@@ -158,12 +172,12 @@ class Capacity:
 
     @property
     def window(self) -> int:
-        """Seconds per phase. In the commit phase, a validator may have to both fetch and score everything."""
+        """The shortest voting window, in seconds, in which a validator can both download and score a full campaign."""
         fetching = self.max_submissions / FETCHES_PER_SECOND + self._download_bytes / LINK_BYTES_PER_SECOND
         return math.ceil(fetching + TIME_MARGIN * self.compute_seconds)
 
     def check(self, window: int) -> None:
-        """Raise InvalidTermsError if a full campaign would overrun its window."""
+        """Raise InvalidTermsError if a validator cannot download and score a full campaign within `window` seconds."""
         size = f"{self.max_submissions} submissions with {self.submitted_items} items"
         if window < self.window:
             raise InvalidTermsError(
@@ -173,19 +187,23 @@ class Capacity:
             )
 
     def check_ceilings(self, ceilings: Ceilings) -> None:
-        """Raise JobTooLargeError if a full campaign would exceed the deployment's ceilings."""
+        """Raise JobTooLargeError if a full campaign needs more memory or disk than validators are required to have."""
         ceilings.check(_SMALLER, memory=self.memory_bytes, disk=self.disk_bytes)
 
 
 def plan_capacity(empty: Capacity, wanted: int, window: int | None, ceilings: Ceilings) -> Capacity:
-    """Choose how many submissions and items a campaign admits.
+    """Choose how many submissions and items a campaign admits, within what its validators can score.
+
+    A campaign admits 2 to 16 times the items that it pays for, because some submitted items are rejected.
 
     Args:
-        empty: The campaign so far. If its `max_items` is zero, one submission may take up to half of the room.
-            If its `max_submissions` is zero, the wanted items may arrive one by one, as far as the limits allow.
+        empty: The campaign's properties, with zero for each limit that is to be chosen. If its `max_items` is zero, one
+            submission may have up to half of all items. If its `max_submissions` is zero, the wanted items may arrive
+            one by one, as far as the other limits allow.
         wanted: The number of items that the reward pays for.
-        window: The sponsor's window in seconds, if any. Room beyond LEAST_ROOM must fit it, or else PREFERRED_WINDOW.
-        ceilings: The deployment's limits, which that further room must fit too.
+        window: The voting window in seconds, if the sponsor chose one. The campaign admits more than twice the wanted
+            items only if they can be scored in that time, or else in `PREFERRED_WINDOW`.
+        ceilings: The network's limits on memory and disk, which those further items must fit too.
     """
     if empty.max_submissions:
         return _plan_room(empty, wanted, window, ceilings)

@@ -1,7 +1,7 @@
-"""How doubtful is a recording, and why?
+"""Rank a campaign's recordings by how likely each is to be faulty, and name the likeliest fault.
 
-A validator measures each clip once, when the clip arrives. Whoever reviews a campaign turns the measures of all clips
-so far into doubts. A doubt decides what people listen to first. It is advice, and changes nobody's pay.
+A validator measures each clip once, when the clip arrives. Whoever reviews a campaign passes the measures of all clips
+so far to `assess_clips`. The result decides what people listen to first. It is advice, and changes nobody's pay.
 
 Fixed thresholds would put all clips of a fast talker, a rare accent or a cheap microphone first. So a measure is
 compared with what is usual for the clip's own speaker, and the evidence for a fault is the number of standard
@@ -77,9 +77,12 @@ class ClipFault(StrEnum):
 
 
 class ClipAssessment(NamedTuple):
-    """A recording's `score`, from 0 for an ordinary clip to 1 for a certain fault, and its likeliest `fault`.
+    """How likely a recording is to be faulty, and why.
 
-    The fault is `NONE` unless the evidence is strong enough to tell a person, which takes a score of at least 0.5.
+    Attributes:
+        score: A number from 0, for an ordinary clip, to 1, for a certain fault.
+        fault: The likeliest fault. It is `NONE` unless the evidence is strong enough to tell a person, which takes a
+            score of at least 0.5.
     """
 
     score: float
@@ -124,10 +127,12 @@ _OUTLIER_WEIGHT = 0.5  # people change rooms, and an odd clip is more often usab
 
 
 def assess_clips(measures: Sequence[ClipMeasures], speakers: Sequence[str]) -> list[ClipAssessment]:
-    """Return the doubt about each of a campaign's recordings. The result does not depend on their order.
+    """Score how likely each of a campaign's recordings is to be faulty, by comparing it with its speaker's other clips.
+
+    The score of a recording does not depend on the order of the recordings.
 
     Args:
-        measures: The measures of any number of recordings.
+        measures: The acoustic measures of any number of recordings.
         speakers: A name for the speaker of each recording. Recordings of unknown speakers may share one name.
 
     Raises:

@@ -1,4 +1,4 @@
-"""How well a campaign's data covers its groups: the classes, and those that its sponsor wants."""
+"""Count a campaign's items in each group, to show which classes and which wanted groups still lack data."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -18,7 +18,16 @@ A report may have 100,000 groups. Named tuples would take several times as long 
 
 
 class Coverage(NamedTuple):
-    """A group's item counts, for display. `submitted` and `accepted` are None until the campaign is scored."""
+    """One row of the table that shows how much data a campaign has for each class or wanted group.
+
+    Attributes:
+        number: The group's number; see `find_groups`.
+        group: The name of the class, or the description of the wanted group.
+        extra_percent: The bonus that an item of the group earns.
+        reference: The number of the group's items in the sponsor's reference set.
+        submitted: The number that contributors submitted, or None until the campaign is scored.
+        accepted: The number that validators accepted, or None until the campaign is scored.
+    """
 
     number: int
     group: str
@@ -29,13 +38,14 @@ class Coverage(NamedTuple):
 
     @property
     def accepted_percent(self) -> int | None:
+        """The percentage of the group's submitted items that were accepted, or None if none were scored."""
         if not self.submitted or self.accepted is None:
             return None
         return 100 * self.accepted // self.submitted
 
 
 def distinct_items(view: RowView, reference: Iterable[Item]) -> list[Item]:
-    """Return the items of a reference set whose content no earlier item has."""
+    """Return the items without exact duplicates, keeping the first of each. Labels are ignored in the comparison."""
     first: dict[bytes, Item] = {}
     for item in reference:
         first.setdefault(view.content(item), item)
@@ -43,13 +53,18 @@ def distinct_items(view: RowView, reference: Iterable[Item]) -> list[Item]:
 
 
 def count_reference(view: RowView, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> tuple[int, ...]:
-    """Return how many distinct items of a reference set are in each group, by its number."""
+    """Count the distinct items of a reference set in each class, and then in each of the wanted groups `wants`."""
     counts = Counter(chain.from_iterable(find_groups(view, wants, distinct_items(view, reference))))
     return tuple(counts[number] for number in range(view.classes + len(wants)))
 
 
 def campaign_coverage(policy: CampaignPolicy, scored: Sequence[GroupCounts] = ()) -> list[Coverage]:
-    """Describe a campaign's groups by the validators' counts if it was `scored`, and otherwise by the sponsor's."""
+    """Return the table of how many items a campaign has in each wanted group and each class.
+
+    Args:
+        policy: The campaign's policy, which has the sponsor's counts of the reference set.
+        scored: The validators' counts, which take precedence once the campaign is scored.
+    """
     declared = [(number, count, None, None) for number, count in enumerate(policy.reference_counts)]
     return describe_groups(policy.view, policy.wants, scored or declared)
 
@@ -57,12 +72,12 @@ def campaign_coverage(policy: CampaignPolicy, scored: Sequence[GroupCounts] = ()
 def describe_groups(
     view: RowView, wants: Sequence[WantedGroup], counts: Iterable[tuple[int, int, int | None, int | None]]
 ) -> list[Coverage]:
-    """Give names and pay to counts in the form of `GroupCounts`.
+    """Turn raw item counts of a campaign's groups into table rows with each group's name and bonus.
 
     Args:
-        view: The scorer's view of the campaign's items.
+        view: The campaign's columns.
         wants: The groups that its sponsor asks for.
-        counts: Untrusted counts. Those of unknown groups are left out.
+        counts: Untrusted counts in the form of `GroupCounts`. Those of unknown groups are left out.
 
     Returns:
         The wanted groups in the sponsor's order, and then the classes, the rarest first.

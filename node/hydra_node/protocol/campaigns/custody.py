@@ -1,8 +1,8 @@
-"""How a contributor learns that it may go offline (protocol `custody/1`).
+"""Let a contributor confirm that validators hold its submission, so it can go offline (protocol `custody/1`).
 
-A request is a submission's ID, and the response says whether the validator holds its data. Members have
-bound their peer keys on chain, so the connection authenticates the answer. A vote leaves a submission out only if a
-quorum lacks it, which cannot happen while another quorum holds it.
+A request is a submission's ID, and the response says whether the validator holds its data. Validators have bound their
+peer keys on chain, so the connection authenticates the answer. A vote leaves a submission out only if a quorum of
+validators lacks it, which cannot happen while another quorum holds it.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ _HELD, _LACKING = b"\1", b"\0"
 
 
 class Custody:
-    """A validator's side of the protocol.
+    """A validator's service that tells contributors whether it has downloaded their submissions.
 
     Attributes:
         campaigns: For each running campaign, a function that tells whether the submission with an ID is held.
@@ -37,13 +37,14 @@ class Custody:
         self.campaigns: dict[int, Callable[[int], bool]] = {}
 
     def serve(self, host: Host) -> None:
-        """Answer the requests that reach `host`."""
+        """Register the handler that answers contributors' questions about their submissions on the node `host`."""
         host.node.handle(PROTOCOL, self._respond)
 
     async def _respond(self, _peer: PeerId, message: Message) -> Message:
         if len(message.body) != _ID_BYTES:
             raise MalformedFrameError(f"a custody request has {len(message.body)} bytes, not {_ID_BYTES}")
         submission = int.from_bytes(message.body)
+        # The upper bits of a submission's ID are the ID of its campaign.
         is_held = self.campaigns.get(submission >> 32)
         return Message(_HELD if is_held and is_held(submission) else _LACKING)
 
@@ -51,9 +52,13 @@ class Custody:
 async def wait_until_held(
     host: Host, client: ChainClient, submission: int, find_peers: Callable[[], Mapping[str, PeerId]]
 ) -> None:
-    """Return once a quorum of a campaign's committee holds a revealed submission. There is no timeout.
+    """Wait until a quorum of a campaign's validators has downloaded a submission. There is no timeout.
 
-    `find_peers` returns the peers that the members have bound, by wallet, and may block.
+    Args:
+        host: The contributor's node.
+        client: A connection to the chain.
+        submission: The ID of a revealed submission.
+        find_peers: Returns the validators' peer IDs by wallet. It may block.
     """
     campaign = submission >> 32
     committee = client.history.find(CommitteeDrawn, job_id=campaign)[-1].committee

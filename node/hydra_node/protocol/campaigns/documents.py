@@ -1,4 +1,4 @@
-"""Fetch the two documents that the chain names for a campaign: the sponsor's policy and the validators' scores."""
+"""Download the two documents that the chain names for a campaign: the sponsor's policy and the validators' scores."""
 
 from functools import partial
 
@@ -17,7 +17,11 @@ FETCH_TIMEOUT = 10.0
 
 
 def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
-    """Return a campaign's limits and bond. Raises HydraError."""
+    """Return a campaign's price, size limits and deposit as the chain records them.
+
+    Raises:
+        NoSuchJobError: There is no such campaign, or the number belongs to a training job.
+    """
     opened = history.find(CampaignOpened, job_id=campaign)
     if not opened:
         raise wrong_kind(campaign, opening_event(history, campaign).kind)
@@ -25,14 +29,23 @@ def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
 
 
 def policy_source(history: EventStore, campaign: int) -> tuple[CampaignTerms, JobTerms]:
-    """Return the arguments of `download_policy`, which can also key a cache. Raises HydraError."""
+    """Return the on-chain terms that `download_policy` needs to fetch a campaign's policy. They can also key a cache.
+
+    Raises:
+        NoSuchJobError: There is no such campaign.
+    """
     return campaign_terms(history, campaign), history.find(JobOpened, job_id=campaign)[0].terms
 
 
 def download_policy(
     ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms, timeout: float | None = FETCH_TIMEOUT
 ) -> CampaignPolicy:
-    """Fetch a policy and verify its hash. Blocking; raises StorageError or InvalidPolicyError."""
+    """Download a campaign's policy, verify its hash, and apply the price and item limit from the chain. Blocking.
+
+    Raises:
+        StorageError: The policy is unavailable or too large.
+        InvalidPolicyError: The policy is malformed or has another hash, or submissions would be too small.
+    """
     data = ipfs.cat(Cid.parse(job.spec_cid), MAX_POLICY_BYTES, timeout=timeout)
     policy = CampaignPolicy.from_bytes(data, digest=job.spec_hash)
     if terms.max_items < MIN_ITEMS:
@@ -45,5 +58,10 @@ def download_policy(
 
 
 def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:
-    """Fetch the scores behind a result. Blocking; raises StorageError or InvalidScoresError."""
+    """Download the validators' scoring report of a campaign, given its CID from the campaign's result. Blocking.
+
+    Raises:
+        StorageError: The report is unavailable.
+        InvalidScoresError: The report is malformed.
+    """
     return Scores.read(large_nodes.read(Cid.parse(evidence_cid), partial(ipfs.block, timeout=timeout)).value)

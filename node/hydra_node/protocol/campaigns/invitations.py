@@ -1,7 +1,8 @@
-"""A campaign's invitations, as pure functions of the chain's events.
+"""Read a campaign's invitations from the chain's events.
 
-An invitation is known by its key. That is the invited contributor's address or, for a link, the address of a private
-key that the link contains. The registry enforces every rule; these functions only read what it has admitted.
+With an invitation, a sponsor reserves part of the budget for one contributor. An invitation is identified by its *key*.
+That is the invited contributor's address or, for a link, the address of a private key that the link contains. The
+contract enforces every rule; these functions only read what it has admitted.
 """
 
 from collections.abc import Iterable
@@ -14,15 +15,15 @@ from hydra_node.protocol.campaigns.budget_queue import intake_of, queued_items
 
 @dataclass(frozen=True, slots=True)
 class CampaignInvitation:
-    """An invitation with which a sponsor vouches for one contributor.
+    """An invitation with which a sponsor reserves part of a campaign's budget for one contributor.
 
     Attributes:
-        key: Identifies the invitation, for example to revoke it.
-        contributor: The only address that may use the invitation; empty while a link is unused.
-        max_items: The most items in all submissions under the invitation. Their price is set aside for it, and
-            is the most that it earns, bonuses included.
-        used_items: The number of items committed under the invitation.
-        link: The secret to give to the contributor. It is known only when a link is made.
+        key: The address that identifies the invitation, for example to revoke it.
+        contributor: The only address that may use the invitation. It is empty while a link is unused.
+        max_items: The maximum number of items in all submissions under the invitation. Their price is set aside, and is
+            the most that the invitation earns, bonuses included.
+        used_items: The number of items that have been submitted under the invitation.
+        link: The secret to give to the contributor. It is known only to the call that creates a link.
     """
 
     key: str
@@ -33,20 +34,24 @@ class CampaignInvitation:
 
     @property
     def room(self) -> int:
-        """The number of items that the invitation still admits."""
+        """The number of further items that can be submitted under the invitation."""
         return self.max_items - self.used_items
 
 
 def invitation_of(event: Invited) -> CampaignInvitation:
-    """Return an invitation as it was made."""
+    """Return the invitation that an `Invited` event created, in its initial state without any used items."""
     contributor = "" if event.is_link else event.invitation
     return CampaignInvitation(event.invitation, contributor, event.max_items)
 
 
 def invitations(history: EventStore, campaign: int, keys: Iterable[str] | None = None) -> dict[str, CampaignInvitation]:
-    """Return the invitations that are not revoked, by key.
+    """Return a campaign's invitations that are not revoked, with their current use, by key.
 
-    A sponsor can make any number of them for gas alone, so a poll or a request must name the `keys` that it needs.
+    Args:
+        history: The chain's events.
+        campaign: The campaign's ID.
+        keys: The invitations to look up, or None for all. A sponsor can make any number of invitations for the price of
+            gas, so code that runs at every poll or request must name those that it needs.
     """
     if keys is None:
         keys = (event.invitation for event in history.find(Invited, job_id=campaign))
@@ -66,5 +71,5 @@ def invitations(history: EventStore, campaign: int, keys: Iterable[str] | None =
 
 
 def keys_used_by(history: EventStore, campaign: int, contributor: str) -> list[str]:
-    """Return the keys of the invitations under which a contributor has made the latest commitment."""
+    """Return the keys of the campaign's invitations whose most recent submission came from `contributor`."""
     return [key for key, commit in intake_of(history, campaign).latest.items() if commit.contributor == contributor]

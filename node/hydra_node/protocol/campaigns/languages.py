@@ -1,8 +1,8 @@
-"""Which of a campaign's languages is a text written in?
+"""Identify the language of a text, with exactly the same result on every machine.
 
-The answer decides which signals may judge the text, so validators must agree on it. The model is py3langid's naive
-Bayes classifier of byte sequences (Lui and Baldwin 2012). Its weights are added here as integers, because the library's
-own sums depend on the processor.
+The language decides which checks may judge a text, so validators must agree on it. The model is py3langid's naive Bayes
+classifier of byte sequences (Lui and Baldwin 2012). Its weights are added here as integers, because the library's own
+floating-point sums depend on the processor.
 """
 
 import functools
@@ -25,7 +25,7 @@ _LEAST_SHARE = 0.1  # of a reference, for a further language to count as one of 
 
 
 def check_codes(codes: Sequence[str]) -> None:
-    """Raise HydraError unless each code names a language that can be recognized."""
+    """Raise HydraError unless each of the ISO 639 `codes` names a language that the language identifier knows."""
     for code in codes:
         known = sorted(set(_codes()) - {NO_LANGUAGE})
         if code not in known:
@@ -37,7 +37,10 @@ def check_codes(codes: Sequence[str]) -> None:
 
 
 def languages_of(texts: Sequence[str]) -> tuple[str, ...]:
-    """Return the main language of at least one text, and then those of at least a tenth of the texts."""
+    """Return the ISO 639 codes of the languages in which one or more `texts` are written, the main language first.
+
+    A further language is listed only if at least a tenth of the texts are clearly written in it.
+    """
     likelihoods = _log_likelihoods(texts)
     chosen = [int(np.bincount(likelihoods.argmax(axis=1)).argmax())]
     while True:
@@ -50,15 +53,15 @@ def languages_of(texts: Sequence[str]) -> tuple[str, ...]:
 
 
 def identify(texts: Sequence[str], candidates: Sequence[str]) -> NDArray[np.object_]:
-    """Return the language (n,) of each text of one submission.
+    """Return the ISO 639 code of the language of each text of one submission, as an array of shape (n,).
 
     Args:
         texts: At least one text.
         candidates: The campaign's languages, the main one first. Unknown codes match nothing.
 
     Returns:
-        One of the `candidates`, or `NO_LANGUAGE`. A text in any other language counts as one in the main language,
-        since being strange must not exempt a text from the checks.
+        For each text, one of the `candidates`, or `NO_LANGUAGE`. A text in any other language counts as one in the main
+        language, since being strange must not exempt a text from the checks.
     """
     likelihoods = _log_likelihoods(texts)
     votes = np.bincount(likelihoods.argmax(axis=1), minlength=len(_codes()))

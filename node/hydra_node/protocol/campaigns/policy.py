@@ -1,4 +1,7 @@
-"""The campaign policy: a requirements document whose hash is stored on chain."""
+"""The policy of a campaign: the JSON document in which a sponsor says what data it collects, and on which terms.
+
+The policy is stored on IPFS and its hash on chain, so the sponsor cannot change it after contributors have agreed.
+"""
 
 import hashlib
 from collections.abc import Collection, Iterator, Sequence
@@ -26,7 +29,10 @@ SPEECH_FRAMES = 400
 """How much of a recording's speech an encoder reads, in frames of 10 ms."""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
-"""Minimum distinct items in a stranger's submission. With fewer, items derived from others' cannot be detected."""
+"""The fewest distinct items that an uninvited contributor may submit at once.
+
+In a smaller submission, the scorer could not detect items that were derived from those of others.
+"""
 FEE_ITEMS, TABLE_FEE_ITEMS = 4, 7
 """A stranger's submission burns the price of this many items, so that splitting one among wallets does not pay.
 
@@ -35,11 +41,11 @@ A small submission of junk can pass by luck, and most easily in a table, whose l
 
 
 class InvalidPolicyError(RefusedInputError):
-    """A campaign policy is malformed or does not match its on-chain hash."""
+    """A campaign's policy is malformed, contradicts itself, or does not match its hash on chain."""
 
 
 class PinnedModel(Document, frozen=True, kw_only=True):
-    """A pretrained model that validators score with."""
+    """A pretrained model with which validators score a campaign's data, identified by the CIDs of its files."""
 
     name: Annotated[str, Meta(max_length=200)]  # for display only
     files: Annotated[dict[Annotated[str, Meta(max_length=64)], str], Meta(max_length=8)]  # CIDs by file name
@@ -47,7 +53,7 @@ class PinnedModel(Document, frozen=True, kw_only=True):
 
 
 class PostedPrompts(Document, frozen=True, kw_only=True):
-    """The prompts that contributors answer. See `prompts`."""
+    """The entry of a campaign's policy that locates its prompts, such as the sentences that contributors read aloud."""
 
     columns: tuple[str, ...]  # the names of those that the sponsor supplies
     cid: Annotated[str, Meta(max_length=128)]  # of the prompts, packed like a submission
@@ -55,7 +61,15 @@ class PostedPrompts(Document, frozen=True, kw_only=True):
 
 
 def check_prompt_columns(columns: Sequence[Column], supplied: Collection[str]) -> None:
-    """Raise InvalidPolicyError unless prompts with the `supplied` columns give something and ask for something."""
+    """Check that a sponsor's prompts fill in some of a campaign's `columns`, and leave others for contributors.
+
+    Args:
+        columns: All columns of the campaign.
+        supplied: The names of the columns that the prompts have.
+
+    Raises:
+        InvalidPolicyError: The prompts have an unknown column, no column that is trained on, or all of those.
+    """
     trained = [column.name for column in columns if column.role not in ("unused", "system")]
     names = set(supplied)
     if names.isdisjoint(trained) or not names <= {column.name for column in columns}:
@@ -72,7 +86,7 @@ def check_prompt_columns(columns: Sequence[Column], supplied: Collection[str]) -
 
 
 def check_model_roles(view: RowView, roles: Collection[str]) -> None:
-    """Raise InvalidPolicyError unless models in these roles can read the items."""
+    """Raise InvalidPolicyError unless scoring models in these `roles` ("encoder", "language") can read the items."""
     has_encoder = view.is_picture or view.modality == "audio"
     unusable = sorted(role for role in roles if role != "encoder" or not has_encoder)
     if unusable and view.modality != "text":
@@ -84,7 +98,10 @@ def check_model_roles(view: RowView, roles: Collection[str]) -> None:
 
 
 class CampaignPolicy(Document, frozen=True, kw_only=True):
-    """The requirements that contributors submit under and validators score against."""
+    """A sponsor's description of a campaign: its columns, reference set, license, consent text, price and limits.
+
+    Contributors agree to the policy when they submit, and validators score submissions against it.
+    """
 
     version: Literal[2] = 2
     title: Annotated[str, Meta(min_length=1, max_length=200)]
@@ -110,7 +127,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
 
     @property
     def view(self) -> RowView:
-        """The scorer's view of the campaign's rows. Keep it for a loop, since it caches what it derives."""
+        """A new `RowView` that reads items with the campaign's columns. Keep it in a loop, since it has caches."""
         return RowView(self.columns)
 
     def _validate(self) -> None:
@@ -124,16 +141,20 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
             check_prompt_columns(self.columns, self.prompts.columns)
 
     def wanted_items(self, budget: int) -> int:
-        """Return how many ordinary items `budget` wei pay for."""
+        """Return how many items a `budget` in wei pays for at the campaign's price, without any bonuses."""
         return budget // self.price_wei
 
     def digest(self) -> bytes:
-        """Return the SHA-256 of the canonical JSON, which is the job's `specHash` in the escrow."""
+        """Return the SHA-256 of the policy's canonical JSON, which the chain stores as the campaign's `specHash`."""
         return hashlib.sha256(self.canonical_bytes()).digest()
 
     @classmethod
     def from_bytes(cls, data: bytes, *, digest: bytes | None = None) -> Self:
-        """Parse a policy and verify it against the on-chain `digest`, if given. Raises InvalidPolicyError."""
+        """Parse a policy from untrusted JSON, and verify it against the SHA-256 `digest` from the chain, if given.
+
+        Raises:
+            InvalidPolicyError: The data is too large or malformed, or has another hash.
+        """
         if len(data) > MAX_POLICY_BYTES:
             raise InvalidPolicyError(f"the policy has {len(data)} bytes", expected=f"at most {MAX_POLICY_BYTES}")
         if digest is not None and hashlib.sha256(data).digest() != digest:
@@ -143,8 +164,13 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
 
     @classmethod
     def from_fields(cls, **fields: Any) -> Self:
-        """Build a policy (sections may be dicts), or raise InvalidPolicyError naming the invalid field."""
+        """Build and validate a policy from keyword arguments. Nested documents may be given as dictionaries.
+
+        Raises:
+            InvalidPolicyError: A field is invalid. The message names it.
+        """
         with _translate_errors():
+            # The round trip through JSON applies the same checks, including the size limit, that validators will apply.
             return cls.from_bytes(cls.from_dict(fields).canonical_bytes())
 
 

@@ -1,11 +1,11 @@
-"""Which prompts a contributor should answer next.
+"""Choose the prompts, such as sentences to read aloud, that a contributor should answer next.
 
 Nobody hands out or reserves prompts. The validators hold the submissions, so they count the answers, and tell anybody
-one byte for each prompt (protocol `counts/1/CAMPAIGN`). A gateway then calls `most_needed_prompts`,
-without reading anybody's submission. The result is advice: an answer to any posted prompt is paid alike.
+who asks one byte for each prompt (protocol `counts/1/CAMPAIGN`). A gateway then calls `most_needed_prompts`, without
+reading anybody's submission. The result is advice: an answer to any posted prompt is paid alike.
 
-A recognizer must be tested on new voices that read new sentences. So every tenth invited person is a *test speaker*,
-and gets the tenth of the sentences that is kept for testing, while the others get the rest. Both parts of the file are
+A speech recognizer must be tested on new voices that read new sentences. So every tenth invited person is a *test
+speaker*, and gets the tenth of the sentences that is kept for testing, while the others get the rest. Both parts are
 then read equally often, and `datasets.splitting` can use nearly every recording.
 """
 
@@ -30,14 +30,20 @@ from hydra_node.protocol.campaigns.invitations import keys_used_by
 
 _GOLDEN_RATIO = (1 + math.sqrt(5)) / 2  # its multiples spread evenly over a circle, however many there are
 ANSWERED = 255
-"""The count of a prompt that the contributor has answered itself."""
+"""The special value in the result of `count_answers` for a prompt that the asking contributor has already answered."""
 REQUEST_SECONDS = 5.0
 
 _log = logging.getLogger(__name__)
 
 
 class Answers(NamedTuple):
-    """The digests of the prompts that one submission answers."""
+    """Which of a campaign's prompts one submission answers.
+
+    Attributes:
+        contributor: The address of the submission's contributor.
+        is_invited: Whether the sponsor invited that contributor.
+        prompts: The digests of the answered prompts.
+    """
 
     contributor: str
     is_invited: bool
@@ -45,10 +51,18 @@ class Answers(NamedTuple):
 
 
 def count_answers(posted: Sequence[bytes], answers: Iterable[Answers], contributor: str) -> bytes:
-    """Return a count for each of the `posted` digests of prompts. The lower it is, the more the prompt is needed.
+    """Count how often each prompt of a campaign has been answered, so that the least answered ones come first.
 
-    Nothing is scored yet, and wallets are free. So each invited person counts twice, and all strangers together once.
-    A prompt that `contributor` has answered has the count `ANSWERED`.
+    Nothing is scored yet, and anybody can create wallets for free. So each invited person adds 2 to a prompt's count,
+    and all uninvited contributors together add at most 1.
+
+    Args:
+        posted: The digests of the campaign's prompts.
+        answers: The answers of every submission so far.
+        contributor: The address of the contributor who asks.
+
+    Returns:
+        One byte for each prompt: its count, or `ANSWERED` if `contributor` has answered that prompt.
     """
     own: set[bytes] = set()
     by_strangers: set[bytes] = set()
@@ -69,11 +83,12 @@ def count_answers(posted: Sequence[bytes], answers: Iterable[Answers], contribut
 
 
 class PromptAssignment(NamedTuple):
-    """What keeps a contributor apart from those whose answers it cannot see yet.
+    """Where in a campaign's prompts one contributor begins, so that people who work at once get different prompts.
 
     Attributes:
-        start: Where the contributor begins among equally needed prompts, from 0 to 1.
-        is_test_speaker: Whether the contributor reads the test sentences, or None if nobody is set apart for them.
+        start: The contributor's starting point within equally needed prompts, as a fraction from 0 to 1.
+        is_test_speaker: Whether the contributor reads the sentences that are held out for testing, or None if nobody is
+            set apart for those sentences.
     """
 
     start: float
@@ -81,8 +96,8 @@ class PromptAssignment(NamedTuple):
 
     @classmethod
     def of_invitation(cls, rank: int, invited: int) -> Self:
-        """Return the place of the invitation that was made as number `rank`, from 0, of `invited` so far."""
-        # Without the turn, people who are invited one at a time would all start near the end.
+        """Return the prompt assignment for the zero-based invitation number `rank`, of `invited` so far."""
+        # Without the rotation by the golden ratio, people who are invited one at a time would all start near the end.
         start = (rank / invited + invited * _GOLDEN_RATIO) % 1
         # A smaller group cannot spare a voice, and would leave the test sentences unread.
         if invited < MIN_SPEAKERS:
@@ -93,15 +108,15 @@ class PromptAssignment(NamedTuple):
 def most_needed_prompts(
     counts: bytes, place: PromptAssignment, count: int, passed: Collection[int] = (), test_indices: Collection[int] = ()
 ) -> list[int]:
-    """Return the indices of the prompts that a contributor should answer next, the most needed first.
+    """Return the indices of the prompts that a contributor should answer next, those with the fewest answers first.
 
     Args:
         counts: The result of `count_answers` for the contributor.
         place: The result of `assignment_of` for the contributor.
-        count: The most prompts to return.
-        passed: Further prompts to leave out, such as those that it has skipped.
-        test_indices: The sentences that are kept for testing. A contributor gets those of the other part only when
-            none of its own part is left.
+        count: The maximum number of prompts to return.
+        passed: The indices of further prompts to leave out, such as those that the contributor has skipped.
+        test_indices: The indices of the sentences that are held out for testing. A test speaker gets these first, and
+            an ordinary speaker gets them last.
     """
     tiers = defaultdict(list)
     for index, answers in enumerate(counts):
@@ -116,9 +131,15 @@ def most_needed_prompts(
 
 
 def assignment_of(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> PromptAssignment:
-    """Return the place of a contributor. Invitations are evenly spaced, and a stranger's follows from its address.
+    """Return where a contributor begins in a campaign's prompts, and whether it reads the test sentences.
 
-    `link_key` is the address of the key in the contributor's link, if any.
+    Invited contributors get evenly spaced starting points. That of anybody else follows from a hash of its address.
+
+    Args:
+        history: The chain's events.
+        campaign: The campaign's ID.
+        contributor: The contributor's address.
+        link_key: The address of the key in the contributor's invitation link, if it has one.
     """
     ranks = history.fold(_RANKS, job_id=campaign)
     used = keys_used_by(history, campaign, contributor)
@@ -143,7 +164,14 @@ _RANKS: Fold[dict[str, int]] = Fold((Invited,), {}, _add_ranks)
 def serve_answer_counts(
     host: Host, campaign: int, posted: Sequence[bytes], read_answers: Callable[[], Iterable[Answers]]
 ) -> Iterator[None]:
-    """Answer `fetch_answer_counts` as a validator while the context is active. `read_answers` is called in a thread."""
+    """As a validator, tell peers how often each prompt of a campaign has been answered, while the context is active.
+
+    Args:
+        host: The validator's node.
+        campaign: The campaign's ID.
+        posted: The digests of the campaign's prompts.
+        read_answers: Returns the answers of the submissions so far. It is called in a thread.
+    """
     serving = HandlerThreads("counts", host.node.subnet, threads=1)
 
     async def respond(peer: PeerId, message: Message) -> Message:
@@ -160,7 +188,11 @@ def serve_answer_counts(
 async def fetch_answer_counts(
     host: Host, validators: Iterable[PeerId], campaign: int, contributor: str, total: int
 ) -> bytes | None:
-    """Ask a campaign's `validators` for the counts of its `total` prompts. Return None if none of them answers."""
+    """Ask a campaign's `validators`, one after another, how often each of its `total` prompts has been answered.
+
+    Returns:
+        The result of `count_answers` for `contributor`, or None if no validator gave a valid answer.
+    """
     for peer in validators:
         try:
             reply = await host.node.request(peer, f"counts/1/{campaign}", contributor.encode(), timeout=REQUEST_SECONDS)

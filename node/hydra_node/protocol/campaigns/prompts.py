@@ -1,7 +1,7 @@
-"""Prompts: the sentences to read, questions to answer or items to label that a sponsor has posted.
+"""A campaign's prompts: the sentences to read, questions to answer or items to label that its sponsor has posted.
 
-A prompt is an item of only those columns that the sponsor supplies. An answer is a complete row, which repeats its
-prompt's cells byte for byte. So a dataset needs nothing but its submissions.
+A prompt is a partial row, with only the columns that the sponsor supplies. An answer is a complete row, which repeats
+its prompt's cells byte for byte. So a dataset can be built from the submissions alone.
 """
 
 from collections.abc import Iterable, Sequence
@@ -27,12 +27,14 @@ _BYTES_PER_ENTRY = 128  # that Python needs to hold and to index a prompt
 
 @dataclass(frozen=True)
 class Prompts:
-    """A campaign's prompts. Each is known by its index.
+    """The partial rows that a sponsor posts for contributors to complete, such as sentences that lack a recording.
+
+    A prompt is identified by its index in `posted`.
 
     Attributes:
         view: All columns of the campaign.
         names: The names of the columns that the sponsor supplies.
-        posted: The distinct prompts.
+        posted: The distinct prompts, each encoded as an item with only those columns.
     """
 
     view: RowView
@@ -41,7 +43,7 @@ class Prompts:
 
     @classmethod
     def of(cls, view: RowView, names: Sequence[str], answers: Iterable[Item]) -> Self:
-        """Return the prompts that complete rows answer, if the sponsor supplies the columns with these `names`."""
+        """Extract the distinct prompts from the complete rows `answers`, keeping the columns with these `names`."""
         empty = cls(view, tuple(names), ())
         return cls(view, empty.names, tuple(dict.fromkeys(map(empty.prompt_in, answers))))
 
@@ -50,17 +52,21 @@ class Prompts:
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        """The columns that the sponsor supplies."""
+        """The columns of the campaign whose values the sponsor supplies in each prompt."""
         return tuple(column for column in self.view.columns if column.name in self.names)
 
     @cached_property
     def answer_columns(self) -> tuple[Column, ...]:
-        """The columns that a contributor fills in, including those of groups."""
+        """The columns of the campaign that a contributor fills in, including group columns such as a dialect."""
         return tuple(column for column in self.view.columns if column.name not in self.names)
 
     @property
     def sentences(self) -> list[str]:
-        """The text of each prompt if people read the prompts aloud, and otherwise nothing. Raises InvalidDataError."""
+        """The text of each prompt if contributors read the prompts aloud, and otherwise an empty list.
+
+        Raises:
+            InvalidDataError: A prompt is malformed.
+        """
         texts = with_role(self.columns, "completion")
         if not texts or all(column.kind != "audio" for column in self.answer_columns):
             return []
@@ -68,33 +74,37 @@ class Prompts:
 
     @cached_property
     def test_indices(self) -> frozenset[int]:
-        """The indices of the sentences that are kept for testing. A few words, such as digits, are all trained on."""
+        """The indices of the sentences that are held out to test a speech recognizer.
+
+        The set is empty if the campaign has only a few prompts, such as the ten digits, since all of those must be
+        trained on.
+        """
         sentences = self.sentences if len(self) >= MIN_SENTENCES else []
         return frozenset(index for index, text in enumerate(sentences) if is_test_sentence(text))
 
     @property
     def nbytes(self) -> int:
-        """The approximate size in memory."""
+        """The approximate number of bytes that the prompts take in memory."""
         return sum(len(prompt) + _BYTES_PER_ENTRY for prompt in self.posted)
 
     def row(self, index: int) -> Cells:
-        """Return the values of a prompt by column name. Raises InvalidDataError if the prompt is malformed."""
+        """Return the values of the prompt at `index`, by column name. Raises InvalidDataError if it is malformed."""
         return items.decode(self.columns, self.posted[index])
 
     def prompt_in(self, item: Item) -> Item:
-        """Return the sponsor's part of a complete row. Raises InvalidDataError."""
+        """Return the prompt that a complete row answers, which is the sponsor's columns. Raises InvalidDataError."""
         cells = items.split(self.view.columns, item)
         return items.join(cells[column.name] for column in self.columns)
 
     def find(self, item: Item) -> int | None:
-        """Return the index of the prompt that an untrusted item answers, or None if it answers none."""
+        """Return the index of the posted prompt that an untrusted item answers, or None if there is none."""
         try:
             return self._indices.get(self.prompt_in(item))
         except InvalidDataError:
             return None
 
     def publish(self, ipfs: IpfsClient) -> PostedPrompts:
-        """Store and pin the prompts, and return their entry for the policy. Blocking."""
+        """Store and pin the prompts on IPFS, and return the entry for them in a campaign's policy. Blocking."""
         return PostedPrompts(columns=self.names, cid=str(ipfs.add(items.pack(self.posted))), count=len(self))
 
     @cached_property
@@ -103,13 +113,13 @@ class Prompts:
 
 
 def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | None = FETCH_TIMEOUT) -> Prompts:
-    """Fetch the prompts of a policy that has some. Blocking.
+    """Download the prompts of a campaign, whose `policy` must have some. Blocking.
 
-    The values of a prompt are checked when `Prompts.row` reads them. Validators check all prompts, in a sandbox.
+    The values of a prompt are checked only when `Prompts.row` reads them. Validators check all prompts, in a sandbox.
 
     Raises:
-        StorageError: They are unavailable or too large.
-        MalformedSubmissionError: They are not what the policy says.
+        StorageError: The prompts are unavailable or too large.
+        MalformedSubmissionError: They are malformed, or their number differs from that in the policy.
     """
     declared = policy.prompts
     assert declared is not None

@@ -1,7 +1,8 @@
-"""What the scorer sees of a campaign's rows.
+"""Reduce a campaign's encoded rows to the uniform parts that the scorer compares.
 
-A row holds all that a job trains on. Scoring needs less, in a uniform shape: one class, and one text, one picture of a
-fixed size, or the cells of a table. The view follows from the policy's columns alone, and never changes the dataset.
+A row holds all that a job trains on. Scoring needs less: one class, and either one text, one picture of a fixed size,
+one recording, or the cells of a table. This view of a row follows from the policy's columns alone, and never changes
+the dataset.
 """
 
 import hashlib
@@ -39,12 +40,23 @@ Modality = Literal["tabular", "image", "text", "audio"]
 
 @dataclass(frozen=True)
 class RowView:
-    """The scorer's view of items with these `columns`. Methods take well-formed items, unless they say otherwise."""
+    """Reads a campaign's encoded rows (items) for the scorer: their class, text, pixels or table cells.
+
+    Methods expect items that have passed `is_well_formed`, unless they say otherwise.
+
+    Attributes:
+        columns: The campaign's columns.
+    """
 
     columns: tuple[Column, ...]
 
     def check(self) -> None:
-        """Raise InvalidDataError or MalformedManifestError unless a campaign can collect these untrusted columns."""
+        """Check that a campaign can collect rows with these untrusted columns, and that a job could train on them.
+
+        Raises:
+            InvalidDataError: A column's kind does not suit its role, or the columns mix kinds of input.
+            MalformedManifestError: A column is malformed.
+        """
         check_columns(self.columns)
         items.max_bytes(self.columns)
         for column in self.columns:
@@ -63,20 +75,26 @@ class RowView:
 
     @cached_property
     def content_columns(self) -> tuple[Column, ...]:
-        """The columns that make a row new. Labels, groups, system prompts and transcripts only describe them."""
+        """The columns compared to find duplicates: the recording if there is one, and otherwise inputs and texts.
+
+        Labels, groups, system prompts and transcripts only describe that content.
+        """
         recordings = tuple(column for column in self.columns if column.kind == "audio")
         return recordings or tuple(column for column in self.columns if column.role in _CONTENT_ROLES)
 
     @cached_property
     def unchecked_columns(self) -> tuple[Column, ...]:
-        """The inputs and targets that no signal judges. If there are any, every accepted item is unchecked."""
+        """The label columns that the scorer cannot check, such as a numeric label.
+
+        If there are any, every accepted item is marked as unchecked.
+        """
         if self.modality == "audio":
             return tuple(with_role(self.columns, "label"))  # the classes of speech are its transcripts
         return tuple(column for column in with_role(self.columns, "label") if column.kind != "category")
 
     @cached_property
     def modality(self) -> Modality:
-        """How validators compare items. A single grid of bytes is an image."""
+        """The kind of data in the rows: "text", "image", "audio" or "tabular". A single grid of bytes is an image."""
         first, *others = self.content_columns
         if first.kind == "audio":
             return "audio"
@@ -87,48 +105,48 @@ class RowView:
 
     @property
     def image_shape(self) -> tuple[int, ...]:
-        """The shape at which images are compared."""
+        """The shape, (height, width) or (height, width, channels), at which the scorer compares images."""
         return self.content_columns[0].shape
 
     @property
     def is_picture(self) -> bool:
-        """Whether items are grayscale or RGB images that are large enough to be aligned and embedded."""
+        """Whether the items are grayscale or RGB images that are large enough for a pretrained image encoder."""
         shape = self.image_shape
         return self.modality == "image" and shape[2:] in ((), (3,)) and min(shape[:2]) >= MIN_PICTURE_SIDE
 
     @property
     def has_replies(self) -> bool:
-        """Whether items are conversations or several texts, whose last part must fit the rest."""
+        """Whether each item is a conversation or several texts, so that it has a prompt and a reply to compare."""
         columns = self.content_columns
         return self.modality == "text" and (len(columns) > 1 or columns[0].kind == "messages")
 
     @cached_property
     def class_column(self) -> Column | None:
-        """The label, if it gives each row one class."""
+        """The label column if it assigns each row a class, or None if there is no label or it is a number."""
         return next((column for column in with_role(self.columns, "label") if column.kind == "category"), None)
 
     @property
     def class_names(self) -> tuple[str, ...]:
-        """The name of each class; empty without a `class_column`."""
+        """The name of each class, in the order of the class indices. It is empty if the rows have no class label."""
         return self.class_column.names if self.class_column else ()
 
     @property
     def classes(self) -> int:
-        """The number of classes. Without a `class_column`, all items are in one."""
+        """The number of classes, or 1 if the rows have no class label."""
         return max(1, len(self.class_names))
 
     @cached_property
     def item_bytes(self) -> int:
-        """The size of the largest item."""
+        """The maximum size in bytes of one encoded item with these columns."""
         return items.max_bytes(self.columns)
 
     @cached_property
     def text_bytes(self) -> int:
-        """The most UTF-8 bytes in the columns that `text` reads."""
+        """The maximum number of UTF-8 bytes in all text columns of one item, except a column of system prompts."""
         return sum(column.shape[0] for column in self._text_columns)
 
     def is_well_formed(self, item: Item) -> bool:
-        """Return whether untrusted bytes are a row of this campaign whose last text, if it has any, is not blank."""
+        """Return whether untrusted bytes decode as a row of this campaign. Its last text must not be blank."""
         if len(item) > self.item_bytes:
             return False
         try:
@@ -138,21 +156,21 @@ class RowView:
         return not self._text_columns or any(text.strip() for _, text in _turns(self._text_columns[-1:], values))
 
     def cells(self, item: Item) -> Cells:
-        """Return all values of an item."""
+        """Decode an item into its values, by column name."""
         return items.parse(self.columns, item)
 
     def label(self, item: Item) -> int:
-        """Return the index of an item's class."""
+        """Return the index of an item's class, or 0 if the rows have no class label."""
         if self.class_column is None:
             return 0
         return self._class_indices[items.split(self.columns, item)[self.class_column.name]]
 
     def labels(self, found: Sequence[Item]) -> NDArray[np.int64]:
-        """Return the class indices (n,) of `n` items."""
+        """Return the class index of each of the `n` items `found`, as an array of shape (n,)."""
         return np.array([self.label(item) for item in found], np.int64)
 
     def content(self, item: Item) -> bytes:
-        """Return the bytes that an item shares with its exact copies, whatever labels and groups those claim."""
+        """Return an item's content without its label and groups, as bytes that are equal for exact duplicates."""
         if any(column.kind == "messages" for column in self.content_columns):
             turns = _turns(self.content_columns, self.cells(item))
             return msgspec.json.encode([(role, text) for role, text in turns if role != "system"])
@@ -161,18 +179,21 @@ class RowView:
         return items.join(parts) if len(parts) > 1 else parts[0] or b""
 
     def content_digest(self, item: Item) -> bytes:
-        """Return the SHA-256 of an item's `content`, by which exact copies are found without holding every item."""
+        """Return the SHA-256 of an item's content without its label and groups, which identifies exact duplicates."""
         return hashlib.sha256(self.content(item)).digest()
 
     def text(self, item: Item) -> str:
-        """Return an item's texts and messages as lines.
+        """Return an item's texts and chat messages as one string, joined by newlines.
 
-        System prompts are left out. Some signals read only the first words, so a fluent one would hide any nonsense.
+        System prompts are left out. Some checks read only the first words, so a fluent one would hide any nonsense.
         """
         return _lines(text for role, text in _turns(self._text_columns, self.cells(item)) if role != "system")
 
     def prompt_and_reply(self, item: Item) -> tuple[str, str]:
-        """Divide an item's `text`. The reply is the last column or, in a conversation, its assistant's messages."""
+        """Split an item's text into its prompt and its reply.
+
+        The reply is the last text column or, if that column is a conversation, the assistant's messages in it.
+        """
         values = self.cells(item)
         *earlier, last = self._text_columns
         prompt = [text for role, text in _turns(earlier, values) if role != "system"]
@@ -185,25 +206,25 @@ class RowView:
         return _lines(prompt), _lines(reply)
 
     def system_prompts(self, item: Item) -> set[str]:
-        """Return the system prompts of an item. Jobs train with them, but no signal reads them."""
+        """Return the system prompts of a chat item. Jobs train on them, but the scorer's checks do not read them."""
         columns = [each for each in self.columns if each.kind == "messages" or each.role == "system"]
         if not columns:
             return set()
         return {text for role, text in _turns(columns, self.cells(item)) if text and role == "system"}
 
     def pixels(self, item: Item) -> NDArray[np.uint8]:
-        """Return an item's image, stretched to `image_shape`."""
+        """Return an item's image as an array of bytes, resized to `image_shape`."""
         pixels: NDArray[np.uint8] = self.cells(item)[self.content_columns[0].name]
         if pixels.shape == self.image_shape:
             return pixels
         return images.to_pixels(Image.fromarray(pixels), self.image_shape)
 
     def table(self, found: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:
-        """Return the inputs of `n` rows of a table, in the order of its columns.
+        """Return the input columns of the `n` tabular items `found` as two arrays, in the order of the columns.
 
         Returns:
-            The unscaled numbers (n, p), with arrays flattened and NaN for a gap, and the names of the categories
-            (n, q), with "" for a gap.
+            The unscaled numbers, of shape (n, p), with arrays flattened and NaN for a missing value; and the names of
+            the categories, of shape (n, q), with "" for a missing value.
         """
         numeric = [column for column in self.content_columns if column.kind != "category"]
         named = [column for column in self.content_columns if column.kind == "category"]
@@ -225,7 +246,7 @@ class RowView:
 
 
 def written_texts(columns: Sequence[Column], values: Cells) -> list[str]:
-    """Return all that a contributor has written into a row: texts, messages, and categories other than its label."""
+    """Return every free text in a row: texts, chat messages and category names, but no label."""
     written = [column for column in columns if column.kind in _TEXT_KINDS or cells.accepts_new_categories(column)]
     return [text for _, text in _turns(written, values) if text]
 
@@ -243,7 +264,7 @@ def _turns(columns: Sequence[Column], values: Cells) -> Iterator[tuple[str, str]
 
 
 def message_text(message: ChatMessage) -> str:
-    """Return a message's content with its further fields, which a chat template may show to the model too."""
+    """Return a chat message's content and any further fields as one text, since a model may be shown them all."""
     fields = [str(value) for name, value in message.items() if name != "role" and value]
     return "\n".join(fields)
 

@@ -1,4 +1,7 @@
-"""When a campaign is expected to pay, if its validators are online and nobody appeals. Times are in chain seconds."""
+"""Estimate when a campaign pays its contributors, if its validators are online and nobody appeals.
+
+Times are in seconds on the chain's clock.
+"""
 
 import math
 
@@ -14,16 +17,25 @@ _MINUTE, _HOUR, _DAY = 60, 3600, 86_400
 
 
 def settling_seconds(window: int, appeal_seconds: int, finality_seconds: int) -> int:
-    """Return the time from the close of a campaign to its pay, if it is full.
+    """Estimate the seconds from the close of a full campaign until its contributors can claim their pay.
 
-    A phase of the vote ends as soon as every member has acted, so the vote takes little more than the final scoring.
+    A phase of the vote ends as soon as every validator has acted, so the vote takes little more than the final scoring.
+
+    Args:
+        window: The campaign's voting window, which is the most time allowed for each phase of the vote.
+        appeal_seconds: How long the result can be appealed.
+        finality_seconds: How long a block takes to become final.
     """
     scoring = max(0, window - finality_seconds) // _WINDOW_DIVISOR
     return scoring + appeal_seconds + _FINALITY_WAITS * finality_seconds
 
 
 def expected_pay_at(history: EventStore, campaign: int, now: int, finality_seconds: int) -> int | None:
-    """Return when a campaign should pay, or None if it has ended or an appeal has outlasted the estimate."""
+    """Estimate the chain time at which a campaign will pay its contributors, given the current chain time `now`.
+
+    Returns:
+        The time, or None if the campaign has ended, or an appeal has already delayed it beyond the estimate.
+    """
     job = job_state(history, campaign)
     if job.ended_at:
         return None
@@ -37,7 +49,7 @@ def expected_pay_at(history: EventStore, campaign: int, now: int, finality_secon
 
 
 def format_wait(seconds: int) -> str:
-    """Return a waiting time, rounded up: "40 min", "13 h" or "7 days"."""
+    """Format a waiting time for people, rounded up, such as "40 min", "13 h" or "7 days"."""
     if seconds > 3 * _DAY:
         return f"{math.ceil(seconds / _DAY)} days"
     if seconds > 3 * _HOUR:

@@ -1,4 +1,7 @@
-"""The part of a scoring report that contributors and sponsors read. Validators extend it with what they verify."""
+"""The part of a campaign's scoring report that contributors and sponsors read: each submission's verdict and pay.
+
+Validators extend these classes with the fields that they need to verify each other's reports.
+"""
 
 from bisect import bisect_left
 from collections import Counter
@@ -17,22 +20,25 @@ MAX_ITEMS = 100_000
 MAX_REASONS = 64
 Account = Annotated[str, Meta(pattern=r"^0x[0-9a-f]{40}\Z")]
 UNCHECKED = 1
-"""The index of the one reason that does not reject an item: the scorer lacks the means to judge it."""
+"""The index in `Scores.reasons` that marks an item as accepted although the scorer could not judge it."""
 
 
 class Standing(IntEnum):
-    """Whether the sponsor vouched for a submission before it was committed."""
+    """Whether a submission was made under an invitation from the campaign's sponsor, or by an uninvited stranger."""
 
     STRANGER = 0
     INVITED = 1
 
 
 class InvalidScoresError(RefusedInputError):
-    """A scoring report is malformed, or does not lead to the result that it is shown for."""
+    """A campaign's scoring report is malformed, lacks a submission, or does not match the result on chain."""
 
 
 def submission_bit(submission: int) -> int:
-    """Return a submission's bit in availability reports (little-endian) and in a result's penalties."""
+    """Return the bit mask that stands for a submission in a campaign's bit sets, such as that of unavailable ones.
+
+    The low 32 bits of a submission's ID number it within its campaign, from 1.
+    """
     return 1 << (submission % 2**32 - 1)
 
 
@@ -41,9 +47,16 @@ WeiText = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,38})\Z")]
 
 
 class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
-    """The scoring result of a submission: its reward in wei, and a `fault` if it was rejected entirely.
+    """The validators' verdict on one submission to a campaign: which items are accepted, and what they earn.
 
-    `buckets` (score 0..64, 0 if rejected) and `reasons` (index into `Scores.reasons`) hold one byte per item.
+    Attributes:
+        id: The submission's ID on chain.
+        contributor: The contributor's address, in lowercase.
+        fault: Why the whole submission was rejected, or "".
+        buckets: One byte for each item: its score from 1 to 64, or 0 if it was rejected.
+        reasons: One byte for each item: an index into `Scores.reasons`.
+        standing: Whether the contributor was invited.
+        amount_text: The reward in wei, as a decimal string.
     """
 
     id: Annotated[int, Meta(ge=0)]
@@ -60,12 +73,12 @@ class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_field
 
     @property
     def amount(self) -> int:
-        """The reward in wei."""
+        """The reward that the submission has earned, in wei."""
         return int(self.amount_text)
 
     @property
     def accepted(self) -> tuple[int, ...]:
-        """Indices of the accepted items, in ascending order."""
+        """The indices of the submission's items that validators accepted, in ascending order."""
         return tuple(index for index, bucket in enumerate(self.buckets) if bucket)
 
     @property
@@ -75,9 +88,13 @@ class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
-    """The results of a round, with the name of the scoring `rule` and the table of rejection `reasons`.
+    """The validators' scoring report for a campaign, with their verdict on every submission.
 
-    The `submissions` are in the order of their IDs.
+    Attributes:
+        rule: The name of the scoring rule that produced the report.
+        reasons: The names of the reasons for rejecting an item, which the submissions refer to by index.
+        submissions: The verdict on each submission, in the order of their IDs.
+        groups: The number of items in each class and wanted group.
     """
 
     rule: Annotated[str, Meta(max_length=64)]
@@ -87,19 +104,22 @@ class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
 
     @classmethod
     def read(cls, document: object) -> Self:
-        """Check the form of a decoded report. Raises InvalidScoresError."""
+        """Validate a scoring report decoded from DAG-CBOR. Raises InvalidScoresError if it is malformed."""
         try:
             return cls.from_decoded(document)
         except ValidationError as error:
             raise InvalidScoresError(f"the scoring report is malformed: {error}") from None
 
     def explain(self, entry: ScoredSubmission) -> str:
-        """Return the submission's fault, or else its rejected item counts by reason."""
+        """Say why items of a submission were rejected, such as "3 near duplicate", or return "" if none were.
+
+        If the whole submission was rejected, this returns its fault.
+        """
         counts = Counter(self.reasons[index] for index in entry.reasons if UNCHECKED < index < len(self.reasons))
         return entry.fault or ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in counts.most_common())
 
     def summarize(self, entry: ScoredSubmission) -> str:
-        """Tell a contributor how many of its items were accepted, and why the others were not."""
+        """Return a line that tells a contributor how many of its items were accepted, and why the others were not."""
         text = f"{len(entry.accepted)} of {len(entry.buckets)} items accepted"
         if entry.unchecked:
             text += f", including {len(entry.unchecked)} that validators could not check"
@@ -107,7 +127,7 @@ class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
         return f"{text} (rejected: {why})" if why else text
 
     def of(self, submission: int) -> ScoredSubmission:
-        """Return the result of a submission, or raise InvalidScoresError if it is missing."""
+        """Return the verdict on the submission with this ID. Raises InvalidScoresError if the report has none."""
         index = bisect_left(self.submissions, submission, key=lambda entry: entry.id)
         if index < len(self.submissions) and self.submissions[index].id == submission:
             return self.submissions[index]

@@ -1,4 +1,4 @@
-"""Conversion of users' data to a campaign's columns and items."""
+"""Derive a campaign's columns from a sponsor's reference data, and convert users' tables to items of that form."""
 
 import difflib
 import math
@@ -35,13 +35,16 @@ def infer_columns(
     image_size: int | None = None,
     wants: Sequence[str] = (),
 ) -> tuple[Column, ...]:
-    """Return the columns of a campaign with this reference set: those that a job trains on, and those of groups.
+    """Choose the columns that a campaign collects, and their size limits, from the sponsor's reference set.
+
+    The result has the columns that a job trains on, and those that name groups, such as a speaker's dialect.
 
     Args:
         table: The reference set.
-        text_bytes: Maximum length of a text, conversation or category. By default, there is room for twice the
-            characters of the longest in its column, whatever their script.
-        image_size: The most pixels on an image's longer side. The default is their most common size, up to 128.
+        text_bytes: The maximum length of a text, conversation or category. By default, there is room for twice the
+            characters of the longest value in the column, in any script.
+        image_size: The maximum number of pixels on an image's longer side. The default is the images' most common size,
+            up to 128.
         wants: The values of `--want`. A class or group that they ask for is declared, and its column is kept.
 
     Raises:
@@ -73,10 +76,16 @@ def infer_columns(
 
 
 def table_to_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, items.Item]]:
-    """Convert a table to a campaign's items, each with its file and row.
+    """Encode each row of a user's table as an item with a campaign's `columns`.
 
-    Columns and classes are matched by name, and images are shrunk. A row with too long a text, name or recording is
-    reported and left out. Any other fault raises InvalidDataError.
+    Columns and classes are matched by name, and images are shrunk. A row whose text, name or recording is too long is
+    reported and left out.
+
+    Returns:
+        Each item, after a description of its file and row for use in messages.
+
+    Raises:
+        InvalidDataError: The table is too large or lacks a column, a row has any other fault, or no row is left.
     """
     if table.count > items.MAX_ITEMS:
         raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {items.MAX_ITEMS:,}")
@@ -116,12 +125,12 @@ def table_to_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, i
 
 
 def nonblank_items(table: Table, view: RowView) -> list[tuple[str, items.Item]]:
-    """Return the `table_to_items` of a reference set or a submission.
+    """Encode a table as a campaign's items, like `table_to_items`, but report and leave out the rows with a blank text.
 
-    Items with a blank text are reported and left out, since validators would refuse them after the fee is paid.
+    Validators would refuse such rows, but only after the submission's fee is paid.
 
     Raises:
-        InvalidDataError: No item is left.
+        InvalidDataError: The table cannot be converted, or every row is blank.
     """
     kept = []
     blank = []

@@ -1,7 +1,7 @@
-"""The groups that a sponsor asks for, such as `Black women: sex=Female,race=Black +50%`.
+"""The groups of data that a sponsor asks for with `--want`, such as `Black women: sex=Female,race=Black +50%`.
 
-A group is a conjunction of conditions on an item's class or cells. Contributors declare nothing besides
-the item, and every measure is exact, so all validators find the same members.
+A group consists of the items that meet all of its conditions on their class or cells. Contributors declare nothing
+besides the item, so all validators find the same members.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
 
 
 class Condition(Document, frozen=True, kw_only=True):
-    """A comparison of a column or the class with a value, such as `age>65`."""
+    """One condition of a wanted group: a comparison of a column or of the class with a value, such as `age>65`."""
 
     subject: Annotated[str, Meta(max_length=200)]
     comparison: Literal["=", "!=", "<", "<=", ">", ">="]
@@ -54,7 +54,13 @@ class Condition(Document, frozen=True, kw_only=True):
 
 
 class WantedGroup(Document, frozen=True, kw_only=True):
-    """The items that meet all `conditions`, and how much more each accepted one earns."""
+    """A kind of data that a campaign's sponsor especially wants, such as rows with `sex=Female` and `age>65`.
+
+    Attributes:
+        title: An optional name for people.
+        conditions: The conditions that an item must all meet.
+        extra_percent: The bonus that an invited contributor earns for an accepted item of the group.
+    """
 
     title: Annotated[str, Meta(max_length=80)] = ""
     conditions: Annotated[tuple[Condition, ...], Meta(min_length=1, max_length=MAX_CONDITIONS)]
@@ -75,14 +81,14 @@ class _Subject(Enum):
 
 
 def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...]:
-    """Parse the values of `--want`.
+    """Parse the values of `--want` into the groups of data that a sponsor asks for, and check them against the columns.
 
     Args:
         options: Each is `[TITLE: ]CONDITION[,CONDITION...][ +PERCENT%]`. A condition with a comma is double-quoted.
-        view: The scorer's view of the campaign's items.
+        view: The campaign's columns.
 
     Returns:
-        The groups. One without a percentage pays DEFAULT_EXTRA_PERCENT.
+        The groups. One without a percentage pays `DEFAULT_EXTRA_PERCENT`.
 
     Raises:
         HydraError: An option is malformed or does not apply to the items.
@@ -95,26 +101,42 @@ def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...
 
 
 def wanted_classes(options: Sequence[str], columns: Sequence[Column]) -> list[str]:
-    """Return the classes that the values of `--want` ask for, known or not. Raises HydraError for a malformed one."""
+    """Return the class names that the values of `--want` ask for, including names that the label does not have yet.
+
+    Raises:
+        HydraError: One of the `options` is malformed.
+    """
     subjects = {"class"} - {column.name for column in columns}
     subjects |= {column.name for column in with_role(columns, "label")}
     return wanted_names(options, subjects)
 
 
 def wanted_names(options: Sequence[str], subjects: set[str]) -> list[str]:
-    """Return the names that the values of `--want` ask for in any of the `subjects`. Raises HydraError."""
+    """Return the values that `--want` options require any of the columns `subjects` to equal, such as "Female".
+
+    Raises:
+        HydraError: One of the `options` is malformed.
+    """
     conditions = wanted_conditions(options)
     named = [each.value for each in conditions if each.subject in subjects and each.comparison == "="]
     return [name for name in named if not _STRAY_SYNTAX.search(name)]
 
 
 def wanted_conditions(options: Sequence[str]) -> list[Condition]:
-    """Return the conditions in the values of `--want`, before the columns are known. Raises HydraError."""
+    """Parse the values of `--want` into a flat list of conditions, without checking them against any columns.
+
+    Raises:
+        HydraError: One of the `options` is malformed.
+    """
     return [condition for option in options for condition in _parse(option).conditions]
 
 
 def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
-    """Raise HydraError or InvalidDataError unless every condition can be tested on a campaign's items."""
+    """Check that each condition of the wanted groups names a column of the campaign, and a value that suits it.
+
+    Raises:
+        HydraError: A condition cannot be tested on the campaign's items.
+    """
     subjects = _subjects(view)
     class_names = view.class_names
     known_classes = set(class_names)
@@ -138,7 +160,7 @@ def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
 
 
 def class_bonuses(wants: Sequence[WantedGroup], view: RowView) -> dict[str, int]:
-    """Return the highest extra percentage of each class that a wanted group names, without any further condition."""
+    """Return the bonus percentage by class name, for the classes that a sponsor wants without any further condition."""
     subjects = _subjects(view)
     bonuses = {}
     for want in sorted(wants, key=lambda each: each.extra_percent):
@@ -149,15 +171,15 @@ def class_bonuses(wants: Sequence[WantedGroup], view: RowView) -> dict[str, int]
 
 
 def find_groups(view: RowView, wants: Sequence[WantedGroup], found: Sequence[items.Item]) -> Iterator[list[int]]:
-    """Yield the groups of each item.
+    """Yield, for each item, the numbers of the groups to which it belongs: its class, and any wanted groups.
 
     Args:
-        view: The scorer's view of the campaign's items.
-        wants: Groups that passed `check_wants`.
+        view: The campaign's columns.
+        wants: The sponsor's wanted groups, which must have passed `check_wants`.
         found: Well-formed items.
 
     Yields:
-        Group numbers. Every class is a group, numbered by its label, and `wants[i]` is `view.classes + i`.
+        Group numbers. Each class is a group, numbered by its index, and `wants[i]` has the number `view.classes + i`.
     """
     subjects = _subjects(view)
     class_names = view.class_names

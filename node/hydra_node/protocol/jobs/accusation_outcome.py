@@ -1,4 +1,4 @@
-"""What has become of an accusation, read from the chain's events alone."""
+"""Read from the chain's events what has become of the accusations that a trainer has signed a false step."""
 
 from enum import StrEnum
 
@@ -15,7 +15,7 @@ from hydra_node.chain.events.store import EventStore
 
 
 class AccusationOutcome(StrEnum):
-    """The state of an accusation. Each value completes a sentence that begins with "the accusation"."""
+    """What has become of an accusation of cheating. Each value completes the words "the accusation"."""
 
     OPEN = "awaits a final round"
     UPHELD = "slashed a trainer"
@@ -25,7 +25,7 @@ class AccusationOutcome(StrEnum):
 
 
 def outcome_of(history: EventStore, accused: Accused) -> AccusationOutcome:
-    """Return an accusation's outcome as of the last refresh of `history`."""
+    """Return whether an accusation is open, upheld, dismissed or closed, as of the last refresh of `history`."""
     job_id = accused.job_id
     if history.find(BondForfeited, job_id=job_id, number=accused.number):
         return AccusationOutcome.DISMISSED
@@ -38,16 +38,26 @@ def outcome_of(history: EventStore, accused: Accused) -> AccusationOutcome:
 
 
 def convictions(history: EventStore, job_id: int) -> dict[str, Accused]:
-    """Return the accusation that slashed each wallet, oldest conviction first. Only final blocks count."""
+    """Return the accusation that led to the slashing of each convicted trainer of a job, by wallet, oldest first.
+
+    Only convictions in final blocks count.
+    """
     bans = history.find(TrainerBanned, job_id=job_id, final=True)
-    # The contract emits one for each ban. Another thread may have refreshed the history since.
+    # The contract emits one reward for each ban. Another thread may have refreshed the history since the first query,
+    # so there may be more rewards than bans.
     rewards = history.find(AccuserRewarded, job_id=job_id, final=True)
     accused = {event.number: event for event in history.find(Accused, job_id=job_id)}
     return {ban.trainer: accused[reward.number] for ban, reward in zip(bans, rewards, strict=False)}
 
 
 def open_accusations(history: EventStore, job_id: int, before: RoundOpened | None = None) -> list[Accused]:
-    """Return the accusations that no final round has covered: now, or when the round `before` opened."""
+    """Return a job's accusations of cheating on which validators have not yet given a final verdict.
+
+    Args:
+        history: The chain's events.
+        job_id: The training job.
+        before: The opening of a voting round. If it is given, the result is as of that event instead of now.
+    """
     accused = history.find(Accused, job_id=job_id)
     settled = history.find(RoundSettled, job_id=job_id)
     if before is not None:

@@ -1,7 +1,9 @@
-"""How far training may run ahead of its certification, in steps and in time.
+"""How often validators certify a job's steps, and how far trainers may work ahead of that, in steps and in time.
 
-Validators serve every step that they have checked, so a sponsor has a step as soon as it is computed, and owes for it
-only once it is certified. The distance between the two is therefore no term of the job. It follows from these rules.
+Validators serve every step that they have checked, so a sponsor has a step as soon as it is computed, but owes for it
+only once it is certified. A sponsor that could choose the distance between the two would get work for nothing. The
+distance is therefore not a term of the job, and follows from the rules here. A *segment* is a run of steps that is
+certified at once.
 """
 
 from collections.abc import Mapping
@@ -26,18 +28,18 @@ PARALLEL_SEGMENTS = 64
 
 
 class CommitteeTiming(NamedTuple):
-    """The intervals and timeouts that all committees on a chain use.
+    """The intervals and timeouts that the validators of all training jobs on one kind of chain use, in seconds.
 
     Attributes:
         certify_seconds: The longest time between two certificates, while there are steps to certify.
-        min_stall_seconds: The shortest time without a step after which a swarm is restarted.
-        accuse_seconds: The time from a member finding a false step until the others see its accusation on chain.
-        link_speed: The bytes per second at which members fetch an accusation's evidence.
+        min_stall_seconds: The shortest time without a step after which the trainers are restarted.
+        accuse_seconds: The time from a validator finding a false step until the others see its accusation on chain.
+        link_speed: The bytes per second at which validators download an accusation's evidence.
         delay_seconds: The longest that strangers can hold up a download from an honest peer.
-        application_seconds: The time that trainers get to find and check a job before its first roster is drawn.
-        seat_seconds: How long an absent trainer keeps its seat, and how long an applicant waits for a free one before
-            it tries another job. It exceeds the beacon's lead, for which the applicant's lot must wait.
-        polling_seconds: How much later than a member a trainer may learn of a launch, where polls are far apart.
+        application_seconds: The time that trainers get to find and check a job before its first trainers are drawn.
+        seat_seconds: How long an absent trainer keeps its place in a job, and how long an applicant waits for a free
+            place before it tries another job. It exceeds the delay of the random beacon, for which the draw must wait.
+        polling_seconds: How much later than a validator a trainer may learn of a restart, where polls are far apart.
     """
 
     certify_seconds: float
@@ -72,9 +74,10 @@ DEVNET_TIMING = CommitteeTiming(certify_seconds=30, min_stall_seconds=60, accuse
 
 
 def committee_timing(chain_id: int) -> CommitteeTiming:
-    """Return a chain's clock. On a devnet, gas is free, blocks come at once, and there are no strangers.
+    """Return the intervals and timeouts that validators of training jobs use on the chain with this ID.
 
-    The same holds on a hosted network, but its members are on home links.
+    They are shorter on a devnet, where gas is free, blocks come at once, and there are no strangers. The same holds on
+    a hosted network, but its members are on home links.
     """
     if chain_id == HOSTED_CHAIN:
         return HOSTED_TIMING
@@ -82,18 +85,19 @@ def committee_timing(chain_id: int) -> CommitteeTiming:
 
 
 def is_best_effort(spec: TrainingSpec, clock: CommitteeTiming) -> bool:
-    """Return whether a job's validator replays as many steps as it has time for, and never makes trainers wait.
+    """Return whether a job's validator audits only as many steps as it has time for, and never makes trainers wait.
 
-    That holds on a hosted network, for every audit rate other than 0 and 1. The rate's value then plays no part.
-    A crowd would otherwise wait for the host's one machine, to protect credits that cost nothing.
+    That holds on a hosted network, for every audit rate other than 0 and 1. The rate's value then plays no part. A
+    crowd would otherwise wait for the host's one machine, to protect credits that cost nothing.
     """
     return clock == HOSTED_TIMING and 0 < spec.audit_rate < 1
 
 
 def describe_best_effort(spec: TrainingSpec, chain_id: int, result: SettlementDocument | None = None) -> str:
-    """Say how much of a job a host's validator replays, or has replayed according to the job's latest `result`.
+    """Return sentences that tell a user what share of a job's steps the validator of a hosted network has recomputed.
 
-    The text is empty unless `is_best_effort` holds for the job.
+    Until the job's latest `result` reports that share, they say that it will be reported. The text is empty unless
+    `is_best_effort` holds for the job.
     """
     if not is_best_effort(spec, committee_timing(chain_id)):
         return ""
@@ -104,9 +108,10 @@ def describe_best_effort(spec: TrainingSpec, chain_id: int, result: SettlementDo
 
 
 def application_seconds(spec: TrainingSpec, clock: CommitteeTiming, duration: int) -> float:
-    """Return how long after the start of a job of `duration` seconds trainers may join for its first roster.
+    """Return how many seconds after a job's start validators wait for trainers to apply, before the first draw.
 
-    An honest trainer downloads and checks the model first. One that skips this must not have the lots to itself.
+    An honest trainer downloads and checks the model first, and one that skips this must not have the draw to itself.
+    The wait is at most a tenth of the job's `duration`.
     """
     model_bytes = spec.frozen_bytes + 4 * spec.parameters
     needed = clock.application_seconds + model_bytes / clock.link_speed
@@ -114,22 +119,26 @@ def application_seconds(spec: TrainingSpec, clock: CommitteeTiming, duration: in
 
 
 def max_segment_steps(spec: TrainingSpec) -> int:
-    """Return the length of a job's segments if its stake is ample."""
+    """Return the most steps of a job that validators certify at once, however high the trainers' stake is."""
     by_length = spec.steps // MIN_SEGMENTS
     by_size = MAX_SEGMENT_BYTES // vector_format(spec).width
     return max(1, min(by_length, by_size, MAX_SEGMENT_STEPS))
 
 
 def segment_steps(spec: TrainingSpec, terms: TrainingTerms) -> int:
-    """Return after how many steps the committee certifies, unless its clock comes first."""
+    """Return how many steps of a job validators certify at once, unless a time limit comes first."""
     by_stake = deterrence.longest_segment(spec.global_batch * terms.rate_per_sample, terms.stake)
     return min(by_stake, max_segment_steps(spec))
 
 
 def is_lead_too_long(committed_at: Mapping[int, float], head_step: int) -> bool:
-    """Return whether a trainer should wait for a certificate, given when its swarm committed each step, in seconds.
+    """Return whether a trainer has so much uncertified work, measured in time, that it should wait for a certificate.
 
     The current time plays no part, so that a trainer never abandons a step that it has begun.
+
+    Args:
+        committed_at: The time in seconds at which the trainers completed each step, by step number.
+        head_step: The number of certified steps.
     """
     uncertified = [time for step, time in committed_at.items() if step >= head_step]
     return bool(uncertified) and max(uncertified) - min(uncertified) >= MAX_LEAD_SECONDS

@@ -1,14 +1,17 @@
-"""The conditions under which cheating loses money (see docs/explanation/audit.md).
+"""The conditions on a job's stake and audits under which a trainer that cheats loses money on average.
 
 A convicted trainer loses its stake. It can win a quarter back by accusing itself, so its *penalty* is the other three
 quarters. That must outweigh what it earns by skipping work:
 
-- Each member of the committee replays a contribution with the probability 1.5 x its pay / the penalty. Before one
-  member draws a false one, a cheat thus earns 2/3 of the penalty in expectation, whatever the size of its batches.
-- The replay takes time. Meanwhile, the committee certifies at most 1/4 of the penalty more for the same trainer.
+- Each validator of the job recomputes a trainer's gradient with the probability 1.5 x its pay / the penalty. Before one
+  validator draws a false gradient, a cheat thus earns 2/3 of the penalty in expectation, whatever the size of its
+  batches.
+- Recomputing takes time. Meanwhile, the validators certify at most 1/4 of the penalty more for the same trainer.
 
 Together that is 11/12 of the penalty. The penalty must also outweigh sabotage: a conviction drops all uncertified
-steps, so trainers never work further ahead of the head than one penalty pays for.
+steps, so trainers never work further ahead of the last certified step than one penalty pays for.
+
+See docs/explanation/audit.md.
 """
 
 import math
@@ -22,44 +25,66 @@ from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 
 PENALTY_SHARE = Fraction(3, 4)
 REPLAYS_PER_PENALTY = Fraction(3, 2)
-"""How many of a trainer's contributions each member draws while the trainer earns one penalty."""
+"""How many of a trainer's gradients each validator recomputes, on average, while that trainer earns one penalty."""
 EXPOSURE_SHARE = Fraction(1, 4)
-"""The part of the penalty that a trainer may have certified while the replay of that work could still be running."""
+"""The most pay, as a share of the penalty, that may be certified for a trainer while its audit is still running."""
 MAX_BOND_SHARE = Fraction(1, 4)
 """The part of its own stake that a validator risks for one accusation, unless its operator sets another limit."""
 
 
 def penalty(stake: int) -> Fraction:
-    """Return what a convicted trainer loses even if it is its own accuser, in wei."""
+    """Return the wei that a trainer with this `stake` loses if it is convicted, even if it is its own accuser."""
     return PENALTY_SHARE * stake
 
 
 def replay_probability(terms: TrainingTerms, samples: float) -> float:
-    """Return the probability with which each member replays a contribution of this many samples."""
+    """Return the probability that a validator audits a trainer's gradient over this many `samples` by recomputing it.
+
+    The probability grows with the gradient's pay and falls with the trainer's stake, so that cheating never pays.
+    """
     pay = samples * terms.rate_per_sample
     return min(1.0, float(REPLAYS_PER_PENALTY) * pay / (float(PENALTY_SHARE) * terms.stake))
 
 
 def expected_replayed_steps(spec: TrainingSpec, tickets_share: float) -> float:
-    """Return how many whole steps a member replays in expectation, given its share of the committee's tickets."""
+    """Return how many whole steps of a job one validator is expected to recompute, given the job's audit rate.
+
+    Args:
+        spec: The job's spec.
+        tickets_share: The validator's share of the votes in the job's committee, from 0 to 1.
+    """
     if spec.audit_rate in {0, 1}:
         return spec.audit_rate * spec.steps
     return max(1.0, tickets_share * spec.audit_rate * spec.steps)
 
 
 def longest_segment(step_pay: int, stake: int) -> int:
-    """Return the most steps per segment at which sabotage costs more than it destroys, but at least 1."""
+    """Return the most steps that validators may certify at once, so that sabotage costs more than the work it destroys.
+
+    Args:
+        step_pay: The wei that all trainers together earn for one step.
+        stake: The wei that each trainer stakes.
+
+    Returns:
+        The number of steps, which is at least 1.
+    """
     return max(1, penalty(stake) // max(1, LEAD_SEGMENTS * step_pay))
 
 
 def lowest_stake(spec: TrainingSpec, rate_per_sample: int, segment_steps: int = 1) -> int:
-    """Return the lowest stake that allows segments of this length, in wei."""
+    """Return the lowest trainer stake, in wei, whose penalty covers the pay for the most work that can be uncertified.
+
+    Args:
+        spec: The job's spec.
+        rate_per_sample: The pay for one sample, in wei.
+        segment_steps: The number of steps that validators certify at once.
+    """
     uncertified_steps = min(LEAD_SEGMENTS * segment_steps, spec.steps)
     return math.ceil(uncertified_steps * spec.global_batch * rate_per_sample / PENALTY_SHARE)
 
 
 def check_stake(spec: TrainingSpec, terms: TrainingTerms, currency: Currency) -> None:
-    """Raise HydraError unless the stake deters cheating. Validators call this before they accept a job."""
+    """Raise HydraError if a job's trainer stake is too low to deter sabotage. Validators decline such a job."""
     needed = lowest_stake(spec, terms.rate_per_sample)
     if terms.stake < needed:
         raise HydraError(
@@ -70,7 +95,7 @@ def check_stake(spec: TrainingSpec, terms: TrainingTerms, currency: Currency) ->
 
 
 def describe_guarantee(spec: TrainingSpec, stake: int, currency: Currency) -> str:
-    """Tell a sponsor what the audits of a job that passes `check_stake` guarantee, and what they do not."""
+    """Return text that tells a sponsor what the audits of its job guarantee against cheating, and what they do not."""
     if spec.audit_rate == 0:
         return "validators replay nothing, so nothing is guaranteed unless you run job verify"
     if spec.audit_rate == 1:

@@ -1,4 +1,8 @@
-"""Estimates of a job's time, traffic and disk use, and the defaults that follow from them."""
+"""Estimate the time, network traffic and disk space that a training job needs from its trainers and validators.
+
+Sponsors use these estimates to show a plan and to choose deadlines, and validators use the same ones to decide whether
+they can accept a job. `samples_per_s` always means the training throughput of one machine.
+"""
 
 import math
 from typing import NamedTuple
@@ -20,7 +24,8 @@ from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 UNPUNCHED_SHARE = 0.3  # of the pairs that need hole punching in the IPFS network (Trautwein et al., arXiv 2510.27500)
-OPEN_PORT_SHARE = 1 / 3  # of the homes, by UPnP or by hand; an assumption, see decision 0209
+# This is an assumption: the share of homes that have an open port, by UPnP or by hand.
+OPEN_PORT_SHARE = 1 / 3
 RELAYED_SHARE = UNPUNCHED_SHARE * (1 - OPEN_PORT_SHARE) ** 2  # of the pairs of homes: one open port is enough
 LAN_LATENCY_SECONDS = 0.1  # of the same rounds on a LAN, with their signatures and writes to disk
 LAN_SPEED = 100e6  # bytes per second
@@ -36,14 +41,16 @@ _LARGE_SWARM = 64
 
 
 class ResourceEstimate(NamedTuple):
-    """The needs of each trainer if `min_trainers` equal machines take part.
+    """The estimated duration of a training job, and the traffic and disk space of each of its trainers.
+
+    It assumes that the job's minimum number of trainers take part, on equal machines.
 
     Attributes:
-        lan_seconds: Duration at LAN_SPEED, without settlement.
-        slow_link_seconds: Duration at the spec's `min_link_speed`, with one relay for trainers that need it.
-        download_bytes: Initial weights and data.
-        upload_bytes: The all-reduce, and the results that validators fetch.
-        disk_bytes: Peak disk use.
+        lan_seconds: The duration on a local network, without the final vote on the pay.
+        slow_link_seconds: The duration at the spec's `min_link_speed`, with one relay for the trainers that need it.
+        download_bytes: The size of the initial weights and the data.
+        upload_bytes: The bytes sent in the all-reduce, and to validators.
+        disk_bytes: The peak disk use.
     """
 
     lan_seconds: int
@@ -53,7 +60,7 @@ class ResourceEstimate(NamedTuple):
     disk_bytes: int
 
     def no_faster_than(self, seconds: int) -> "ResourceEstimate":
-        """Return the estimate for a job that takes at least this long on any link."""
+        """Return a copy of the estimate in which both durations are raised to at least `seconds`."""
         return self._replace(
             lan_seconds=max(self.lan_seconds, seconds), slow_link_seconds=max(self.slow_link_seconds, seconds)
         )
@@ -62,9 +69,14 @@ class ResourceEstimate(NamedTuple):
 def estimate(
     spec: TrainingSpec, terms: TrainingTerms | None, samples_per_s: float, input_bytes: int, validators: int
 ) -> ResourceEstimate:
-    """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data.
+    """Estimate a training job's duration, and the traffic and disk space of each of its trainers.
 
-    Without `terms`, the time that audits take is unknown and left out.
+    Args:
+        spec: The job's spec, whose `min_trainers` equal machines are assumed to take part.
+        terms: The job's pay and stake, which decide how much validators audit. With None, that time is left out.
+        samples_per_s: The throughput of one trainer.
+        input_bytes: The size of the job's weights and data.
+        validators: The number of validators that audit the job.
     """
     trainers = spec.min_trainers
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Each validator fetches it from one trainer.
@@ -86,35 +98,42 @@ def estimate(
 
 
 def fully_seated(spec: TrainingSpec) -> TrainingSpec:
-    """Return the spec to pass to an estimate, for the case that all seats are taken."""
+    """Return a copy of a job's spec whose `min_trainers` is the maximum number of trainers, to estimate a full job."""
     return spec.replace(min_trainers=spec.seats)
 
 
 def relay_seconds(spec: EngineSpec, trainers: int, relayed_share: float = RELAYED_SHARE) -> float:
-    """Return how long a single relay, which all `trainers` share, takes to carry this part of one all-reduce."""
+    """Estimate the seconds that one shared relay needs to forward its part of one step's all-reduce.
+
+    Args:
+        spec: The job's spec.
+        trainers: The number of trainers.
+        relayed_share: The share of the pairs of trainers that cannot connect directly.
+    """
     swarm_bytes = 2 * (trainers - 1) * vector_format(spec).width
     # A sponsor who promises faster links has faster relays too, or needs none.
     return relayed_share * swarm_bytes / (RELAY_SPEED * max(1, spec.min_link_speed / HOME_LINK_SPEED))
 
 
 def checkpoint_bytes(spec: TrainingSpec) -> int:
-    """Return the size of the full state: the trainable parameters and the optimizer's vectors, in float32."""
+    """Return the size of a job's full training state: trainable parameters and optimizer vectors, in float32."""
     optimizer_vectors = 1 if isinstance(spec.optimizer, SgdSpec) else 2
     return 4 * spec.parameters * (1 + optimizer_vectors)
 
 
 def trainer_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
-    """Return a trainer's peak disk use, which does not depend on the number of steps.
+    """Return a trainer's peak disk use in a job whose weights and data take `input_bytes`.
 
-    It keeps a certified checkpoint, a newer one, and the results since the first: up to two certified segments and two
-    uncertified ones. The frozen weights are also copied to the file from which they are mapped.
+    A trainer keeps a certified checkpoint, a newer one, and the summed gradients since the first: those of up to two
+    certified segments and two uncertified ones. The frozen weights are also copied to the file from which they are
+    mapped. Old steps are deleted, so the result is bounded however long the job is.
     """
     results = 4 * max_segment_steps(spec)
     return input_bytes + spec.frozen_bytes + 2 * checkpoint_bytes(spec) + results * vector_format(spec).width
 
 
 def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
-    """Return a validator's peak disk use. Only the records grow with the number of steps."""
+    """Return a validator's peak disk use in a training job whose weights and data take `input_bytes`."""
     states = 5 + _ACCUSATIONS + backlog_steps(spec)  # accusations and drawn steps hold the state before them
     uncertified_steps = 2 * max_segment_steps(spec)
     steps_between_checkpoints = max(16, 2 * max_segment_steps(spec))
@@ -125,15 +144,16 @@ def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
 
 
 def backlog_steps(spec: TrainingSpec) -> int:
-    """Return how many drawn steps a validator keeps for replay, at most."""
+    """Return the most steps of a job that a validator queues for recomputation. Each needs a checkpoint on disk."""
     return max(_MIN_BACKLOG_STEPS, min(_BACKLOG_BYTES // checkpoint_bytes(spec), _MAX_BACKLOG_STEPS))
 
 
 def audit_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, tickets_share: float) -> float:
-    """Return how long a member with this share of the tickets computes, if `min_trainers` equal machines train.
+    """Estimate the seconds that one validator computes to audit a whole job that `min_trainers` equal machines train.
 
-    It applies every step, and replays some whole steps and some contributions. More trainers make the contributions
-    smaller, and with them the probability of a replay.
+    The validator applies every step, and recomputes some whole steps and some single gradients. More trainers make each
+    gradient smaller, and with it the probability that it is recomputed. `tickets_share` is the validator's share of the
+    votes in the job's committee.
     """
     replayed_steps = deterrence.expected_replayed_steps(spec, tickets_share)
     if 0 < spec.audit_rate < 1:
@@ -142,17 +162,17 @@ def audit_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float
 
 
 def audit_overhead(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, validators: int) -> float:
-    """Return what a committee of equal members computes, as a share of what `min_trainers` trainers do."""
+    """Estimate the computation of all `validators` of a job, as a fraction of that of all of its trainers."""
     auditing = validators * audit_seconds(spec, terms, samples_per_s, 1 / validators)
     training = spec.min_trainers * spec.steps * step_seconds(spec, samples_per_s, spec.min_trainers)
     return auditing / training
 
 
 def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0) -> int:
-    """Return the seconds that a validator with this throughput needs for the longest phase of a vote.
+    """Estimate the seconds that a validator needs for the longest phase of a vote on a training job.
 
-    Steps are checked while the job runs. A voter that has seen none of them, such as a juror, fetches the inputs, the
-    records and a checkpoint, and replays only the steps that are accused.
+    Steps are checked while the job runs. A voter that has seen none of them, such as a juror, downloads `input_bytes`
+    of inputs, the step records and a checkpoint, and recomputes only the steps that are accused.
     """
     download = input_bytes + _record_bytes(spec, spec.min_trainers) + checkpoint_bytes(spec)
     replays = _ACCUSATIONS * step_seconds(spec, samples_per_s, trainers=1)
@@ -162,10 +182,11 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
 
 
 def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, clock: CommitteeTiming) -> int:
-    """Return the `closing_seconds` that a validator with this throughput needs.
+    """Estimate the seconds that a validator needs to check and certify the last steps after the trainers have stopped.
 
     When trainers stop, they may be two segments ahead. A sponsor could have those for nothing if it made them too
-    costly to check before the work ends. Checking may take half of the time; the rest is for delayed certificates.
+    costly to check before the work ends, so validators compare this with `closing_seconds`. Checking may take half of
+    the time; the rest is for delayed certificates.
     """
     lead = min(LEAD_SEGMENTS * segment_steps(spec, terms), spec.steps)
     following = lead * (vector_format(spec).width / clock.link_speed + spec.parameters / PARAMETERS_PER_SECOND)
@@ -176,35 +197,41 @@ def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: fl
 
 
 def certification_seconds(spec: TrainingSpec, terms: TrainingTerms, clock: CommitteeTiming) -> int:
-    """Return about how long a job's certificates take, one after another. No job is faster than that."""
+    """Estimate the seconds that certifying all of a job's steps on chain takes, a lower bound on its duration."""
     return math.ceil(spec.steps / segment_steps(spec, terms) * clock.accuse_seconds)
 
 
 def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, clock: CommitteeTiming) -> int:
-    """Return the shortest window that a validator with this throughput accepts. A juror starts without the inputs."""
+    """Return the shortest voting window, in seconds, that a validator with this throughput accepts for a training job.
+
+    The voting window is the time for each phase of a vote. It must suffice for a juror that starts without the inputs.
+    """
     # A committee may certify every step by itself, and the download of every segment may be held up.
     delays = math.ceil(spec.steps / PARALLEL_SEGMENTS) * clock.delay_seconds
     return audit_window(spec, samples_per_s) + math.ceil(input_bytes / clock.link_speed + delays)
 
 
 def replay_window(worst_step_seconds: float) -> int:
-    """Return the shortest window, in seconds, in which a validator can judge an accusation of the costliest step."""
+    """Return the shortest voting window, in seconds, in which a validator can recompute a job's costliest step."""
     return math.ceil(worst_step_seconds / REPLAY_SHARE)
 
 
 def with_margin(seconds: int, limit: int) -> int:
-    """Return the time to allow for an estimate. The margin, but not the estimate, is cut to fit `limit`."""
+    """Return the time to allow for work that is estimated at `seconds`: four times as much, but at most `limit`.
+
+    The result is never less than `seconds`, even if that exceeds `limit`.
+    """
     return max(seconds, min(TIME_MARGIN * seconds, limit))
 
 
 def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0, working_bytes: int = 0) -> None:
-    """Raise JobTooLargeError if auditing a job exceeds the ceilings.
+    """Raise JobTooLargeError if auditing a job needs more memory or disk than the network requires validators to have.
 
     Args:
-        ceilings: The deployment's limits on a job's size.
+        ceilings: The network's limits on a job's size.
         spec: The job's spec.
         input_bytes: The size of the job's weights and dataset.
-        working_bytes: The result of `profiler.working_bytes` for its program.
+        working_bytes: The memory that the job's forward and backward pass needs, besides the training state.
     """
     from hydra_node.compute.engine.profiler import state_bytes  # imports the kernels
 
@@ -214,7 +241,7 @@ def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0,
 
 
 def step_seconds(spec: TrainingSpec, samples_per_s: float, trainers: int) -> float:
-    """Return how long equal trainers compute for one step."""
+    """Estimate the seconds of computation in one training step, if `trainers` equal machines share its batch."""
     return spec.global_batch / (samples_per_s * trainers) + spec.parameters / PARAMETERS_PER_SECOND
 
 

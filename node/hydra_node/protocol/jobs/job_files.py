@@ -1,4 +1,8 @@
-"""Load and verify a training job, and its final model, from the chain and the block store."""
+"""Download, verify and pin the files of a training job: its spec, program, dataset, result and final model.
+
+All of these are named by other parties, so each download has a size limit that follows from the job's spec. To *pin* a
+file keeps it from garbage collection, and a *tag* is a named pin that can be removed without affecting others.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ MAX_SPEC_DAG_BYTES = 8 * MAX_SPEC_BYTES
 
 @dataclass(frozen=True, slots=True)
 class StoredJob:
-    """A job whose program and dataset are unopened. A `JobSandbox` can open them, and fetches what is not stored."""
+    """A training job's ID, spec and on-chain terms, without its program and dataset, which a `JobSandbox` can open."""
 
     job_id: int
     spec: TrainingSpec
@@ -45,7 +49,16 @@ class StoredJob:
 
 @dataclass(frozen=True, slots=True)
 class TrainingJob:
-    """A job that this process has opened, with its training split (`samples`) and validation split."""
+    """A training job whose program and data this process has opened.
+
+    Attributes:
+        job_id: The job's ID on chain.
+        spec: The document that defines the training.
+        program: The job's traced graphs and initial weights.
+        terms: The pay, stake and number of trainers, as recorded on chain.
+        samples: The training split.
+        validation: The validation split.
+    """
 
     job_id: int
     spec: TrainingSpec
@@ -56,10 +69,19 @@ class TrainingJob:
 
 
 def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
-    """Download and pin a job's dataset and program. Blocking; raises StorageError.
+    """Download a training job's dataset and program, and keep them from garbage collection. Blocking.
 
-    With a `tag`, they are kept by the tags `{tag}/dataset` and `{tag}/program`, whose removal leaves other pins intact.
-    Neither may take much more than the size that it declares, against which callers check their limits and their disk.
+    Neither may take much more space than it declares, since callers check their limits and their disk against that
+    size.
+
+    Args:
+        ipfs: The block store.
+        spec: The job's spec, which names both.
+        tag: If given, they are kept by the tags `{tag}/dataset` and `{tag}/program` instead of plain pins. Removing
+            those tags leaves other pins intact.
+
+    Raises:
+        StorageError: A file is unavailable, malformed or larger than it declares.
     """
     from hydra_node.datasets.sharded import open_dataset
 
@@ -71,21 +93,32 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
 
 
 def pin_program(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
-    """Download and pin only a job's program, as `pin_inputs` does. Blocking; raises StorageError."""
+    """Download a job's program (its graphs and initial weights) and pin it like `pin_inputs`. Blocking.
+
+    Raises:
+        StorageError: The program is unavailable, malformed or larger than it declares.
+    """
     program_bytes = sum(file.size for file in program_files(ipfs, spec))
     pin(ipfs, Cid.parse(spec.program), with_links(program_bytes), tag, "program")
 
 
 def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
-    """Download and pin a file or directory, by the tag `{tag}/{name}` unless `tag` is empty.
+    """Download a file or directory of at most `max_bytes`, and keep it from garbage collection. Blocking.
 
-    Blocking; raises StorageError.
+    It is kept by the tag `{tag}/{name}`, or by a plain pin if `tag` is empty.
+
+    Raises:
+        StorageError: The content is unavailable, is too large, or is not a file or directory.
     """
     _pin_checked(ipfs, require_unixfs(cid), max_bytes, tag, name)
 
 
 def pin_result(ipfs: IpfsClient, cid: Cid, tag: str) -> None:
-    """Download and pin the document of a result, which links only to its own parts. Blocking; raises StorageError."""
+    """Download the document behind a job's result, and keep it by the tag `{tag}/{cid}`. Blocking.
+
+    Raises:
+        StorageError: The document is unavailable, or links to anything but its own parts.
+    """
     document = large_nodes.read(cid, ipfs.block)
     if document.has_links:
         raise MalformedNodeError(f"the result {cid} has links", expected="none")
@@ -101,7 +134,10 @@ def _pin_checked(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str
 
 
 def swarm_id(client: ChainClient, job_id: int, launch: int) -> bytes:
-    """Return the 32-byte ID of a launch's swarm. Every signature covers it, so none is valid in another launch."""
+    """Return the 32-byte ID of the swarm that trains a job in one `launch`, that is, between two restarts.
+
+    Every signature of a step covers this ID, so no signature is valid in another launch, job or network.
+    """
     name = f"hydra-swarm:{client.deployment.chain_id}:{client.training.address.lower()}:{job_id}:{launch}"
     return hashlib.sha256(name.encode()).digest()
 
@@ -109,7 +145,13 @@ def swarm_id(client: ChainClient, job_id: int, launch: int) -> bytes:
 def load_spec(
     client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = ""
 ) -> tuple[TrainingSpec, TrainingTerms]:
-    """Return a job's spec and terms after checking that they match, and pin the spec like `pin`. Blocking."""
+    """Download a training job's spec, check it against the job's terms on chain, and return both. Blocking.
+
+    The spec is pinned, by the tag `{tag}/spec` if `tag` is given.
+
+    Raises:
+        HydraError: There is no such training job, or its spec is unavailable, malformed or contradicts its terms.
+    """
     history = client.history
     if not history.latest(JobOpened, job_id=job_id):
         history.refresh()
@@ -134,11 +176,16 @@ def load_spec(
 
 
 class NoModelError(HydraError):
-    """The job has no final result, or the latest one was read and names no model."""
+    """A training job has no certified model to download, because it is still running or has ended without one."""
 
 
 async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
-    """Return the CID of the certified model. Raises NoModelError, ResultUnavailableError, StorageError."""
+    """Return the CID of the trained parameters that validators certified at the end of a job.
+
+    Raises:
+        NoModelError: The job has no certified model, or none yet.
+        ResultUnavailableError: No peer provided the result that names the model.
+    """
     await asyncio.to_thread(client.history.refresh)
     rounds = settlements.settled_rounds(client.history, job_id)
     if rounds:
@@ -160,10 +207,10 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
 
 
 async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Cid:
-    """Download and pin what exporting a job's weights needs: its result, spec, program and checkpoint.
+    """Download and pin all that is needed to export a job's trained model: its result, spec, program and checkpoint.
 
-    Idempotent, and needs no peers once it has succeeded. The pins are tags below `{tag}/`, by default
-    `model/{job_id}/`, because a trainer in the same data directory removes its own pin of the model.
+    The call is idempotent, and needs no peers once it has succeeded. The files are kept by tags below `{tag}/`, by
+    default `model/{job_id}/`, because a trainer in the same data directory removes its own pin of the model.
 
     Returns:
         The CID of the checkpoint.
@@ -191,12 +238,15 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
 
 
 def checkpoint_limit(spec: TrainingSpec) -> int:
-    """Return the most bytes that a job's checkpoint may have."""
+    """Return the maximum size in bytes of the file with a job's trained parameters, to bound its download."""
     return 4 * spec.parameters + PROGRAM_EXTRA_BYTES
 
 
 def audit_warnings(document: SettlementDocument, spec: TrainingSpec, step: int) -> tuple[str, ...]:
-    """Return a closing round's reasons why the model after `step` steps is incomplete or contains false work."""
+    """Return warnings for the user if a job's model after `step` steps is unfinished, or includes the work of cheats.
+
+    `document` is the validators' last result for the job.
+    """
     warnings = []
     if document.steps < spec.steps and document.steps <= step:
         warnings.append(f"the job ended after {document.steps:,} of {spec.steps:,} steps")

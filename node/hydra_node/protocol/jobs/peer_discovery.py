@@ -1,6 +1,7 @@
-"""On-chain peer discovery: staked peers publish their addresses, and new nodes bootstrap from them.
+"""Find peers through the chain: staked nodes publish their IP addresses there, and new nodes connect to them.
 
-An address stays public for ever, so trainers opt in. Validators announce by default: pay must not depend on the DHT.
+A published address stays public forever, so trainers must opt in. Validators publish theirs by default, because
+nobody's pay may depend on the DHT.
 """
 
 import asyncio
@@ -31,7 +32,10 @@ _NEWS_SECONDS = 1.0  # for which redialing waits for a poll
 
 
 def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> bool:
-    """Publish this peer's address if it changed; return whether it did. Blocking. The record is permanent."""
+    """Publish this node's IP address and port on chain, unless they are unchanged. Return whether they were published.
+
+    The call blocks, and the record is permanent.
+    """
     bind_peer(client, identity)
     host = _pack_ip(address.host)
     client.history.refresh()
@@ -43,7 +47,7 @@ def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> b
 
 
 def announced_peers(client: ChainClient) -> list[PeerAddress]:
-    """Return the self-reported addresses of the wallets that have staked a role's minimum. Blocking."""
+    """Return the network addresses that staked trainers and validators have published on chain. Blocking."""
     client.history.refresh()
     return _staked_peers(client)
 
@@ -56,12 +60,12 @@ def _staked_peers(client: ChainClient) -> list[PeerAddress]:
 
 
 def validator_peers(client: ChainClient) -> list[PeerAddress]:
-    """Return the addresses that possible voters have announced, as of the history's last refresh."""
+    """Return the published network addresses of the validators that may vote on a running job, from local events."""
     return _addresses(client, _possible_voters(client))
 
 
 def validator_ids(client: ChainClient) -> frozenset[PeerId]:
-    """Return the peers of all possible voters, with or without an address, as of the history's last refresh."""
+    """Return the peer IDs of the validators that may vote on a running job, with or without a published address."""
     return frozenset(bound_peers(client, _possible_voters(client)).values())
 
 
@@ -84,11 +88,11 @@ def _addresses(client: ChainClient, wallets: Iterable[str]) -> list[PeerAddress]
 
 @contextlib.asynccontextmanager
 async def discover_peers(node: PeerNode, client: ChainClient) -> AsyncIterator[None]:
-    """Bootstrap from announced peers in the background, for as long as the node runs.
+    """Connect a node to peers whose addresses are published on chain, in the background while the context is active.
 
     Having contacts is no reason to stop: they may be gone, or cut off from peers that have restarted at other
-    addresses. The node also stays connected to the validators, so that they obtain its work even if Sybils hide its
-    provider records.
+    addresses. The node also stays connected to the validators, so that they obtain its work even if an attacker with
+    many identities hides its records in the DHT.
     """
     async with TaskOwner() as tasks:
         tasks.start(_discover(node, client))

@@ -1,7 +1,8 @@
-"""The default stake, pay and validator fee of a training job. Pure functions; all amounts are in wei.
+"""Choose the default stake, pay and validator fee of a training job. All amounts are in wei.
 
-The larger the stake, the less validators must replay. So the stake rises first, as far as trainers can be asked for it.
-The fee then pays for the validators' computation at the price that trainers get for theirs.
+The larger the trainers' stake, the less validators must recompute to deter cheating. So the stake rises first, as far
+as trainers can be asked for it. The fee then pays for the validators' computation at the price that trainers get for
+theirs.
 """
 
 import math
@@ -16,7 +17,7 @@ from hydra_node.protocol.terms import DEFAULT_FEE_PERCENT
 
 MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
 DETERRENCE_OVERHEAD = Fraction(1, 10)
-"""The share of the contributions that all members together should have to replay."""
+"""The share of the trainers' gradients that all validators together should have to recompute, at the default stake."""
 MAX_STAKE_SECONDS = 4 * 3600
 """The default stake is at most what a trainer earns in this many seconds."""
 EXPECTED_TRAINERS = 4
@@ -25,14 +26,16 @@ EXPECTED_TRAINERS = 4
 
 @dataclass(frozen=True, slots=True)
 class MarketLimits:
-    """What a deployment and its validators allow.
+    """The facts about a network that limit the stake and fee of a new training job. Amounts are in wei.
 
     Attributes:
-        validators: The number of validators that a committee can have.
+        chain_id: The ID of the network's chain.
+        validators: The number of validators that a job can have.
         unit: The wei in one token.
-        least_fee: The lowest validator fee.
-        usual_stake: The stake that every trainer is expected to have, in wei.
-        highest_stake: The most that the contracts admit, and for which validators can post an accusation's bond.
+        least_fee: The lowest fee for a job's validators.
+        usual_stake: The stake that every trainer is expected to have.
+        highest_stake: The highest trainer stake that the contracts admit, and for which validators can afford the
+            deposit of an accusation.
     """
 
     chain_id: int
@@ -44,9 +47,13 @@ class MarketLimits:
 
 
 class JobPrice(NamedTuple):
-    """A job's terms, with the `pay` of all trainers and the validators' `fee`.
+    """How a training job's reward is divided between trainers and validators, and what trainers must stake.
 
-    The `overhead` is what all validators are expected to compute, as a share of what all trainers do.
+    Attributes:
+        terms: The pay for each sample, the stake and the number of trainers, as they go on chain.
+        pay: The wei that all trainers earn together.
+        fee: The wei that all validators earn together.
+        overhead: What all validators are expected to compute, as a fraction of what all trainers compute.
     """
 
     terms: TrainingTerms
@@ -56,7 +63,7 @@ class JobPrice(NamedTuple):
 
     @property
     def covers_audits(self) -> bool:
-        """Whether computation earns validators at least as much as it earns trainers."""
+        """Whether the fee pays validators at least as well for their computation as trainers are paid for theirs."""
         return self.fee >= self.overhead * self.pay
 
 
@@ -70,10 +77,19 @@ def price(
     rate: int = 0,
     stake: int = 0,
 ) -> JobPrice:
-    """Fill in the open terms, with the lowest fee that covers the audits, or else the highest that is possible.
+    """Divide a training job's `reward` into the trainers' pay and the validators' fee, and choose the trainers' stake.
 
-    The validators' `fee`, the `rate` per sample and a trainer's `stake` are 0 unless the sponsor has chosen them. The
-    result is not checked: its rate is 0 if the `reward` leaves nothing for trainers.
+    The fee is the lowest that covers the validators' audits, or else the highest that is possible. The result is not
+    checked: its pay for each sample is 0 if the reward leaves nothing for trainers.
+
+    Args:
+        spec: The job's spec.
+        samples_per_s: The throughput of one trainer.
+        market: The network's limits.
+        reward: The wei that the sponsor escrows.
+        fee: The validators' fee if the sponsor has chosen one, and otherwise 0.
+        rate: The pay for each sample if the sponsor has chosen one, and otherwise 0.
+        stake: Each trainer's stake if the sponsor has chosen one, and otherwise 0.
     """
     samples = spec.steps * spec.global_batch
     fees = [fee] if fee else _possible_fees(market, reward, least_pay=samples * max(1, rate))
@@ -89,7 +105,7 @@ def price(
 
 
 def ample_reward(pay: int, market: MarketLimits) -> int:
-    """Return a reward that covers `pay` and any default fee, which grows with the reward."""
+    """Return a reward in wei that leaves `pay` for the trainers even after the highest default validator fee."""
     return max(pay + market.least_fee, math.ceil(Fraction(100 * pay, 100 - MAX_FEE_PERCENT)))
 
 

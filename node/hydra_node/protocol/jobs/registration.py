@@ -1,7 +1,10 @@
-"""How a trainer registers for a job on chain, and how its peers check that before they admit it.
+"""Stake for a training job, join it and leave it, and read from the chain which trainers may take part.
 
-A trainer stakes, binds its peer key to its wallet, and joins; these calls block. It then waits until the committee
-gives it a seat, which allocates its stake. Peers admit it while it has the seat, if key and wallet name each other.
+A trainer stakes tokens, binds its peer key to its wallet, and joins a job. It then waits until the job's validators
+give it a *seat*, one of the job's limited places, which locks its stake for that job. Other peers accept its work while
+it has the seat, provided that its peer key and its wallet name each other.
+
+Functions that take a `ChainClient` may send requests or transactions, and block.
 """
 
 from collections import Counter
@@ -33,23 +36,29 @@ _DOMAIN = "peer-binding"
 
 
 def binding_message(chain_id: int, registry: str, wallet: str) -> bytes:
-    """Return the message that a peer key signs to bind itself to a wallet in one deployment."""
+    """Return the message that a peer key signs to declare that it acts for `wallet` in one deployment."""
     return f"hydra-peer:{chain_id}:{registry.lower()}:{wallet.lower()}".encode()
 
 
 def sign_binding(identity: Identity, chain_id: int, registry: str, wallet: str) -> bytes:
-    """Sign the peer's half of a binding; the wallet's half is the transaction that carries it."""
+    """Sign, with a node's peer key, the declaration that this key acts for `wallet`.
+
+    The wallet confirms the binding by sending the transaction that carries this signature.
+    """
     return identity.sign(binding_message(chain_id, registry, wallet), domain=_DOMAIN)
 
 
 def verify_binding(peer_key: bytes, signature: bytes, chain_id: int, registry: str, wallet: str) -> bool:
-    """Return whether `peer_key` (raw Ed25519, 32 bytes) signed a binding to `wallet`."""
+    """Return whether `signature` proves that `peer_key`, a raw Ed25519 key of 32 bytes, agreed to act for `wallet`."""
     message = binding_message(chain_id, registry, wallet)
     return len(peer_key) == 32 and verify(peer_id_of(peer_key), message, signature, domain=_DOMAIN)
 
 
 def bound_peers(client: ChainClient, wallets: Iterable[str]) -> dict[str, PeerId]:
-    """Return the peer of each of the wallets whose latest binding is valid."""
+    """Return the peer ID that each of the `wallets` has registered on chain, by wallet.
+
+    A wallet is left out if it has registered none, or if the signature of its latest registration is invalid.
+    """
     scope = (client.deployment.chain_id, client.training.address)
     peers = {wallet: client.history.fold(_BOUND_PEER, *scope, wallet=wallet)() for wallet in wallets}
     return {wallet: peer for wallet, peer in peers.items() if peer}
@@ -75,19 +84,22 @@ _BOUND_PEER: Fold[_LazyPeer] = Fold((events.PeerBound,), lambda: None, _rebind)
 
 @dataclass(frozen=True, slots=True)
 class JoinedTrainers:
-    """Everyone who has joined a job, whether or not they may still work.
+    """All trainers that have joined a job, and whether each has a seat, waits for one, has left or was convicted.
+
+    A *seat* is one of the job's limited places for trainers, which its validators hand out.
 
     Attributes:
-        wallets: The wallet of each peer that has or had a seat, and whose stake is therefore allocated.
+        wallets: The wallet of each peer that has or had a seat, and whose stake is therefore locked.
         applicants: The wallet of each peer that has joined, but never had a seat.
-        seated_in: The launch during which each wallet last got a seat; 0 before the first.
+        seated_in: The launch (the run between two restarts) in which each wallet last got a seat; 0 before the first.
         unseated_at: The number of certified steps at which each wallet lost its seat, unless it has one again.
-        offers: How often the committee has given or offered a seat to each wallet.
+        offers: How often the validators have given or offered a seat to each wallet.
         wasted_offers: How many of those seats each wallet has turned down.
-        left: The wallets that have left since the work began. Their stake stays allocated.
-        expelled: The wallets that the committee has convicted.
-        slashed: The wallets whose stake a final round has taken.
-        first_joins: The event with which each wallet first joined, even if it has left since. Its lot follows from it.
+        left: The wallets that have left since the work began. Their stake stays locked.
+        expelled: The wallets that the validators have convicted.
+        slashed: The wallets whose stake a final vote has taken.
+        first_joins: The event with which each wallet first joined, even if it has left since. Its position in the draw
+            for seats follows from that event.
     """
 
     wallets: Mapping[str, str] = field(default_factory=dict)
@@ -103,47 +115,51 @@ class JoinedTrainers:
 
     @property
     def barred(self) -> frozenset[str]:
-        """The wallets whose signatures no longer count."""
+        """The wallets of the trainers that were expelled or slashed for cheating, whose signatures no longer count."""
         return self.expelled | self.slashed
 
     def active(self) -> dict[str, str]:
-        """Return the part of `wallets` that has a seat, and so may work."""
+        """Return the trainers that have a place in the job now and so may work, as wallets by peer ID."""
         inactive = self.barred.union(self.left, self.unseated_at)
         return {peer: wallet for peer, wallet in self.wallets.items() if wallet not in inactive}
 
     def waiting(self) -> dict[str, str]:
-        """Return the wallet of each peer that waits for its first seat, or has lost one and may get another."""
+        """Return the trainers that wait for a place in the job, as wallets by peer ID. Some may have lost one."""
         unseated = self.unseated_at.keys() - self.barred - self.left
         returning = {peer: wallet for peer, wallet in self.wallets.items() if wallet in unseated}
         new = {peer: wallet for peer, wallet in self.applicants.items() if not self.has_wasted_offers(wallet)}
         return new | returning
 
     def has_wasted_offers(self, wallet: str) -> bool:
-        """Return whether a wallet has turned down so many seats that it is offered no more."""
+        """Return whether a trainer has turned down so many places in this job that validators offer it no more."""
         return wallet not in self.seated_in and self.wasted_offers.get(wallet, 0) >= MAX_WASTED_OFFERS
 
     def workers_of(self, step: int, lead_steps: int) -> frozenset[str]:
-        """Return the liable peers that may appear in a step, if swarms work at most `lead_steps` ahead of the head."""
+        """Return the peer IDs of the trainers whose signatures are acceptable in the training step number `step`.
+
+        Those are the trainers with stake in the job, except for any that lost their place more than `lead_steps`
+        earlier. `lead_steps` is how far trainers may work ahead of the last certified step.
+        """
         # Whoever loses its seat may have worked that far ahead, and to refuse those steps would void everybody's work.
         long_gone = [wallet for wallet, head_step in self.unseated_at.items() if step > head_step + lead_steps]
         return self.liable().difference(self.peers(long_gone))
 
     def liable(self) -> frozenset[str]:
-        """Return the peers whose signatures are backed by stake that they have not forfeited yet."""
+        """Return the peer IDs of the trainers that have stake locked in the job, and that have not been convicted."""
         return frozenset(self.peers(set(self.wallets.values()) - self.barred))
 
     def peers(self, wallets: Iterable[str]) -> tuple[str, ...]:
-        """Return the peers of some of the trainers, in the order of their `wallets`."""
+        """Return the peer IDs of the trainers with these `wallets`, in order. Any that never had a seat is skipped."""
         peer_of = {wallet: peer for peer, wallet in self.wallets.items()}
         return tuple(peer_of[wallet] for wallet in wallets if wallet in peer_of)
 
 
 @dataclass(slots=True)
 class _Enrolling:
-    """What it takes to continue an `enrollment`: the current `launch`, and each wallet's validly bound peer in `peers`.
+    """The state of the fold that computes `JoinedTrainers`. Threads share states, so only a `copy` may be changed.
 
-    `joined_at` has the chain's time of each wallet's latest join.
-    The other fields are mutable forms of those in `JoinedTrainers`. Threads share a state, so only a `copy` may change.
+    `launch` is the current launch, `peers` has each wallet's validly bound peer, and `joined_at` has the chain time of
+    each wallet's latest join. The other fields are mutable forms of those in `JoinedTrainers`.
     """
 
     enrollment: JoinedTrainers = field(default_factory=JoinedTrainers)
@@ -245,21 +261,22 @@ _ENROLLMENT = Fold(
 def enrollment(
     history: EventStore, job_id: int, chain_id: int, registry: str, before: ContractEvent | None = None
 ) -> JoinedTrainers:
-    """Return a job's enrollment as of the last refresh of `history`, or just `before` one of its events.
+    """Return the trainers that have joined a job, as of the last refresh of `history` or just `before` a given event.
 
-    The contract cannot verify Ed25519 signatures, so anyone can claim any key. A trainer is admitted only if its
-    wallet's last binding before it joined is valid. No later binding changes that.
+    The contract cannot verify Ed25519 signatures, so anyone can claim any peer key. A trainer is listed only if its
+    wallet's last binding before it joined is valid for `chain_id` and the contract address `registry`. No later binding
+    changes that.
     """
     return history.fold(_ENROLLMENT, history, chain_id, registry, before=before, job_id=job_id).enrollment
 
 
 def enrollment_of(client: ChainClient, job_id: int, before: ContractEvent | None = None) -> JoinedTrainers:
-    """Return the `enrollment` of a job in the client's deployment."""
+    """Return the trainers that have joined a job on the client's network, now or just `before` a given event."""
     return enrollment(client.history, job_id, client.deployment.chain_id, client.training.address, before)
 
 
 def committee_peers(client: ChainClient, job_id: int) -> dict[str, PeerId]:
-    """Return the peer of each member of a job's committee that has bound one, by wallet."""
+    """Return the peer IDs of the validators that have accepted a job, by wallet. Those without one are left out."""
     history = client.history
     draw = len(history.find(events.DrawRequested, job_id=job_id))
     members = [event.validator for event in history.find(events.Accepted, job_id=job_id, draw=draw)]
@@ -267,17 +284,17 @@ def committee_peers(client: ChainClient, job_id: int) -> dict[str, PeerId]:
 
 
 class RegistrationError(HydraError):
-    """This wallet cannot train in this job."""
+    """This wallet cannot join a training job, for example because it lacks stake, is banned, or the job is closed."""
 
 
 def unallocated_stake(client: ChainClient) -> int:
-    """Return the trainer stake that backs no job, in wei."""
+    """Return the part of this wallet's trainer stake that no job has locked, in wei, by asking the contract."""
     account = client.stakes.account_of(Role.TRAINER, client.address)
     return account.active - account.allocated
 
 
 def allocations(history: EventStore, wallet: str, role: Role = Role.TRAINER) -> Mapping[int, int]:
-    """Return the wei of a wallet's stake in a role that each job holds, for the jobs that hold any."""
+    """Return the wei of a wallet's stake in a `role` that each job has locked, by job ID. Other jobs are left out."""
     return history.fold(_ALLOCATIONS, role=role, operator=wallet)
 
 
@@ -294,7 +311,11 @@ _ALLOCATIONS: Fold[Counter[int]] = Fold((events.Allocated, events.Released, even
 
 
 def stake_up_to(client: ChainClient, amount: int) -> int:
-    """Top up the unallocated trainer stake to `amount` wei and return the amount added. Raises RegistrationError."""
+    """Stake tokens until this wallet has `amount` wei of trainer stake that no job has locked. Return the wei added.
+
+    Raises:
+        RegistrationError: The wallet has too few tokens.
+    """
     key = actions.prepare_top_up(client, Role.TRAINER)
     missing = amount - unallocated_stake(client)
     if missing <= 0:
@@ -311,46 +332,54 @@ def stake_up_to(client: ChainClient, amount: int) -> int:
 
 
 def bind_peer(client: ChainClient, identity: Identity) -> None:
-    """Bind the peer key to the wallet, unless it is bound."""
+    """Register on chain that the peer key `identity` acts for the client's wallet, unless it is already registered."""
     if client.training.peer_of(client.address) != identity.public_key:
         signature = sign_binding(identity, client.deployment.chain_id, client.training.address, client.address)
         client.training.bind_peer(identity.public_key, signature)
 
 
 def has_joined(client: ChainClient, job_id: int) -> bool:
-    """Return whether this wallet has joined a job."""
+    """Ask the contract whether this wallet is registered as a trainer of a job, with or without a place in it."""
     return any(client.training.trainer(job_id, client.address).peer_key)
 
 
 def has_applied(client: ChainClient, job_id: int) -> bool:
-    """Like `has_joined`, but without a request unless the history shows that this wallet has ever joined the job."""
+    """Return whether this wallet is registered as a trainer of a job, like `has_joined` but with fewer requests.
+
+    The contract is asked only if the local events show that this wallet has ever joined the job.
+    """
     has_ever_joined = client.history.latest(events.TrainerJoined, job_id=job_id, trainer=client.address)
     return bool(has_ever_joined) and has_joined(client, job_id)
 
 
 def was_seated(client: ChainClient, job_id: int) -> bool:
-    """Return whether this wallet has or had a seat in a job, which allocates its stake until the job ends."""
+    """Return whether this wallet has or had a place as a trainer in a job, which locks its stake until the job ends."""
     return client.training.trainer(job_id, client.address).was_seated
 
 
 def closing_seconds(duration: int, window: int) -> int:
-    """Return how long before a job's deadline trainers stop, so that the committee can certify their last steps.
+    """Return how many seconds before a job's deadline trainers stop, so that validators can certify their last steps.
 
-    The notice after a cancellation is longer. Validators decline a job in which this time does not suffice.
+    That is one voting `window`, but at most half of the job's `duration`. The notice after a cancellation is longer.
+    Validators decline a job in which this time does not suffice.
     """
     return min(window, duration // 2)
 
 
 def seconds_left(job: Job, now: int) -> int:
-    """Return how long training may continue, leaving time for a certificate before the end of work."""
+    """Return for how many more seconds trainers may work on a job at the chain time `now`; 0 if it is over or canceled.
+
+    The result leaves time for validators to certify the last steps before the job's deadline.
+    """
     margin = closing_seconds(job.duration, job.window)
     return 0 if job.ended_at or job.canceled_at else max(0, job.work_end - margin - now)
 
 
 def require_open(client: ChainClient, job_id: int) -> None:
-    """Raise RegistrationError unless the job is open or forming its committee, or this wallet has joined it.
+    """Check that this wallet may still join a job, or has joined it, as of the last refresh or poll of the events.
 
-    A job whose sponsor has named its trainers is open only to them. It goes by the last refresh or poll.
+    Raises:
+        RegistrationError: The job's sponsor admits only other trainers, or the time for training is over.
     """
     history = client.history
     named = [wallet for opened in history.find(events.TrainingOpened, job_id=job_id) for wallet in opened.trainers]
@@ -368,7 +397,7 @@ def require_open(client: ChainClient, job_id: int) -> None:
 
 
 def require_offers_left(client: ChainClient, job_id: int) -> None:
-    """Raise RegistrationError if this wallet has turned down so many of a job's seats that it is offered no more."""
+    """Raise RegistrationError if this wallet has turned down so many places in a job that it is offered no more."""
     if enrollment_of(client, job_id).has_wasted_offers(client.address):
         raise RegistrationError(
             f"this trainer has turned down {MAX_WASTED_OFFERS} places in job {job_id}",
@@ -377,7 +406,11 @@ def require_offers_left(client: ChainClient, job_id: int) -> None:
 
 
 def join(client: ChainClient, identity: Identity, job_id: int) -> None:
-    """Bind the peer and apply for a seat, unless this wallet has joined the job. Raises RegistrationError."""
+    """Apply for a place as a trainer in a job, after registering the peer key `identity`. It is safe to repeat.
+
+    Raises:
+        RegistrationError: The wallet is banned, lacks stake or has joined with another peer key, or the job is closed.
+    """
     client.history.refresh()
     entry = client.training.trainer(job_id, client.address)
     if entry.banned:
@@ -396,7 +429,7 @@ def join(client: ChainClient, identity: Identity, job_id: int) -> None:
 
 
 def stop_waiting(client: ChainClient, job_id: int) -> bool:
-    """Leave a job in which this wallet has never had a seat; return whether it did."""
+    """Withdraw this wallet's application to a job, unless it has ever had a place. Return whether it was withdrawn."""
     if not has_joined(client, job_id) or was_seated(client, job_id):
         return False
     try:
@@ -409,7 +442,10 @@ def stop_waiting(client: ChainClient, job_id: int) -> bool:
 
 
 def leave_if_unused(client: ChainClient, job_id: int) -> bool:
-    """Leave a job if no stake stays allocated afterward, and return whether it did."""
+    """Leave a job only if that frees all of this wallet's stake in it, and return whether the wallet left.
+
+    That is so if the wallet never had a place in the job, or if training has not begun.
+    """
     if stop_waiting(client, job_id):
         return True
     if not client.training.trainer(job_id, client.address).allocation or client.escrow.job(job_id).has_work:
@@ -419,7 +455,10 @@ def leave_if_unused(client: ChainClient, job_id: int) -> bool:
 
 
 def leave(client: ChainClient, job_id: int) -> None:
-    """Leave a job, unless this wallet has. Once it may have worked, that is final, and its stake stays to the end."""
+    """Leave a job as a trainer, unless this wallet has already left.
+
+    Once the wallet may have worked on the job, leaving is final, and its stake stays locked until the job ends.
+    """
     stop_waiting(client, job_id)
     entry = client.training.trainer(job_id, client.address)
     if entry.allocation and not entry.left_at:
@@ -427,7 +466,7 @@ def leave(client: ChainClient, job_id: int) -> None:
 
 
 def release_ended(client: ChainClient) -> None:
-    """Recover this wallet's stake from jobs that have ended, and its judged accusations' bonds."""
+    """Unlock this wallet's trainer stake in all jobs that have ended, and recover the deposits of its accusations."""
     for job_id in allocations(client.history, client.address):
         if job_state(client.history, job_id).ended_at and client.training.is_releasable(job_id, client.address):
             client.training.release(job_id, client.address)
@@ -435,14 +474,24 @@ def release_ended(client: ChainClient) -> None:
 
 
 def release_bonds(client: ChainClient) -> None:
-    """Recover the bonds of this wallet's accusations that a final round has not dismissed."""
+    """Recover the deposits that this wallet paid to accuse trainers, as far as they have become refundable."""
     for accused in client.history.find(events.Accused, accuser=client.address):
         if client.training.is_bond_releasable(accused.job_id, accused.number):
             client.training.release_bond(accused.job_id, accused.number)
 
 
 def require_stake(client: ChainClient, job_id: int, staked: int, planned: int = 0) -> None:
-    """Raise RegistrationError if the job needs more than the wei `staked` and free, and than those `planned`."""
+    """Check that a trainer has, or plans to add, the stake that a job requires.
+
+    Args:
+        client: A connection to the chain.
+        job_id: The training job.
+        staked: The wei that the trainer has staked, and that no other job has locked.
+        planned: The wei up to which the trainer is going to raise that stake.
+
+    Raises:
+        RegistrationError: Both amounts are below the job's stake.
+    """
     minimum = training_terms(client.history, job_id).stake
     stake = max(planned, staked)
     if stake < minimum:

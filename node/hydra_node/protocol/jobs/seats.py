@@ -1,4 +1,7 @@
-"""Who has a job's seats and who waits for one, as the chain's events say. See docs/explanation/audit.md."""
+"""Read from the chain's events who has a seat in a training job, and who waits for one.
+
+A *seat* is one of a job's limited places for trainers. Validators give seats by lot; see docs/explanation/audit.md.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -13,9 +16,13 @@ from hydra_node.system.terminal import pluralize
 
 
 class Occupancy(NamedTuple):
-    """A job's number of `seats`, the `min_trainers` that it needs to begin, and who is `seated` or `waiting`.
+    """How many of a training job's places (seats) for trainers are taken, and who waits for one.
 
-    The committee frees the seat of an absent trainer, whereas a waiting one may have been offline for any time.
+    Attributes:
+        seats: The maximum number of trainers.
+        min_trainers: The number of trainers that the job needs in order to begin.
+        seated: The wallets that have a seat. Validators free the seat of a trainer that is absent.
+        waiting: The wallets that wait for a seat. They may have been offline for any length of time.
     """
 
     seats: int
@@ -25,6 +32,7 @@ class Occupancy(NamedTuple):
 
     @property
     def is_full(self) -> bool:
+        """Whether all of the job's places for trainers are taken."""
         return len(self.seated) >= self.seats
 
     def __str__(self) -> str:
@@ -32,7 +40,7 @@ class Occupancy(NamedTuple):
 
 
 def occupancy_of(client: ChainClient, job_id: int) -> Occupancy:
-    """Return a training job's occupancy as of the last refresh of the client's history. It sends no request."""
+    """Return who has a place in a training job and who waits for one, from the local events. No request is sent."""
     (opened,) = client.history.find(TrainingOpened, job_id=job_id)
     terms = opened.terms
     enrollment = enrollment_of(client, job_id)
@@ -41,7 +49,10 @@ def occupancy_of(client: ChainClient, job_id: int) -> Occupancy:
 
 
 def candidates(history: EventStore, enrollment: JoinedTrainers, stake: int) -> dict[str, str]:
-    """Return the waiting trainers' wallets by peer, except for those that no longer have the job's `stake`, in wei."""
+    """Return the trainers that wait for a place in a job and can back it with `stake` wei, as wallets by peer ID.
+
+    A trainer that has had a place before always qualifies, because its stake is still locked in the job.
+    """
     return {
         peer: wallet
         for peer, wallet in enrollment.waiting().items()
@@ -50,7 +61,7 @@ def candidates(history: EventStore, enrollment: JoinedTrainers, stake: int) -> d
 
 
 def free_stake(history: EventStore, wallet: str) -> int:
-    """Return a wallet's trainer stake that is neither allocated nor unbonding, in wei."""
+    """Return the wei of a wallet's trainer stake that is neither locked by a job nor being withdrawn, from events."""
     return history.fold(_FREE_STAKE, role=Role.TRAINER, operator=wallet)
 
 

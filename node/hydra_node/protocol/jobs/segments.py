@@ -1,4 +1,8 @@
-"""Signed steps, which are all the evidence of a job, and the files in which the committee certifies them."""
+"""The signed record of each training step, and the files in which validators publish the steps that they certify.
+
+Signed steps are all the evidence of a job: they prove who computed what, and so who is paid or slashed. A *segment* is
+a run of consecutive steps that is certified at once.
+"""
 
 import math
 from collections import Counter
@@ -32,19 +36,23 @@ T = TypeVar("T")
 
 
 class InvalidStepError(HydraError):
-    """A step lacks a signature, is malformed, or does not follow from the state before it."""
+    """A training step lacks a signature, is malformed, or does not follow from the state before it."""
 
 
 class InvalidEvidenceError(RefusedInputError):
-    """A file that the chain names is too large or malformed. Every machine that has the file finds that."""
+    """A file of certified steps or of an accusation is too large or malformed.
+
+    The error depends only on the file's content, so every validator that reads the file raises it.
+    """
 
 
 class SignedStep(msgspec.Struct, frozen=True):
-    """Everything that trainers signed in one step.
+    """Everything that the trainers of a job signed in one step, without the gradients themselves.
 
     Attributes:
-        record: The step's record, with the signature of each contributor and each shard's owner.
-        chunks: The digests of the chunks of the step's result, which the owners signed.
+        record: The step's record. It has the signature of each trainer that contributed a gradient, and of each trainer
+            that summed a shard of the gradients.
+        chunks: The digests of the chunks of the summed gradient, which the latter trainers signed.
     """
 
     record: StepRecord
@@ -52,11 +60,11 @@ class SignedStep(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, record: StepRecord, result: vectors.Vector) -> Self:
-        """Describe a committed step, given its result."""
+        """Build the signed step from a step's `record` and its summed gradient `result`, whose chunks it hashes."""
         return cls(record, measure(result, len(result), norms=False).digests)
 
     def metrics(self) -> StepMetrics:
-        """Return the step's point on the learning curves: the signed losses, weighted by samples."""
+        """Return the step's mean training loss: its trainers' signed losses, weighted by their numbers of samples."""
         from hydra_node.compute.engine.contribution import attached_loss  # imports the kernels
 
         total = 0.0
@@ -70,21 +78,25 @@ class SignedStep(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class SignatureVerifier:
-    """Checks peers' signatures for those who do not vote in the swarm."""
+    """Verifies trainers' signatures for a node that is not a trainer itself, such as a validator. It cannot sign."""
 
     def sign(self, message: bytes) -> bytes:
+        """Raise NotImplementedError. The method exists only so that a verifier can stand in for a trainer's keys."""
         raise NotImplementedError("only members of the swarm sign")
 
     def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
+        """Return whether `signature` is the signature of an all-reduce `message` by the peer with the ID `peer`."""
         return verify(peer, message, signature, domain=DOMAIN)
 
 
 def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collection[str], size: int) -> None:
-    """Check that each contributor and owner has signed what a step says about it. No model is needed.
+    """Check that an untrusted training step belongs to a job, and has the signature of every trainer that it names.
+
+    This needs no model, and does not check that the gradients were computed correctly.
 
     Args:
-        step: The untrusted step to check.
-        swarms: The IDs of the launches to which it may belong.
+        step: The step to check.
+        swarms: The `swarm_id` of each launch of the job to which the step may belong.
         trainers: The peers that may sign or be assigned samples.
         size: The job's number of trainable parameters.
 
@@ -114,10 +126,13 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
 
 
 def decode_canonical(data: bytes | memoryview, kind: type[T]) -> T:
-    """Decode a stranger's MessagePack, on which all validators must agree. Raises InvalidEvidenceError.
+    """Decode untrusted MessagePack as the type `kind`, and accept only the one canonical encoding of the value.
 
-    A decoder skips unknown fields, but fails if they are nested deeper than its stack allows. Accepting only the one
-    encoding of a value makes the outcome independent of that.
+    All validators must agree on whether a file is valid. A decoder skips unknown fields, but fails if they are nested
+    deeper than its stack allows. Accepting only one encoding makes the outcome independent of that.
+
+    Raises:
+        InvalidEvidenceError: The data is malformed or not canonical.
     """
     try:
         value = msgspec.msgpack.decode(data, type=kind)
@@ -129,12 +144,19 @@ def decode_canonical(data: bytes | memoryview, kind: type[T]) -> T:
 
 
 def encode_segment(steps: Sequence[SignedStep]) -> bytes:
-    """Return a segment's file, a MessagePack list with each step's encoding as bytes. Equal steps give equal bytes."""
+    """Encode consecutive signed steps as the file that a certificate names. Equal steps always give equal bytes.
+
+    The file is a MessagePack list that has each step's own encoding as bytes.
+    """
     return msgspec.msgpack.encode([msgspec.msgpack.encode(step, order="deterministic") for step in steps])
 
 
 def decode_segment(data: bytes, max_steps: int) -> list[SignedStep]:
-    """Return the steps in a segment's file. Blocking; raises InvalidEvidenceError."""
+    """Decode a file of at most `max_steps` signed training steps, as written by `encode_segment`. Blocking.
+
+    Raises:
+        InvalidEvidenceError: The file is malformed, or has too many steps or too large a step.
+    """
     # One step at a time, because no other thread runs while msgspec builds objects, or even skips them.
     encoded_steps: Any = Annotated[list[memoryview], msgspec.Meta(max_length=max_steps)]
     parts: list[memoryview] = decode_canonical(data, encoded_steps)
@@ -144,12 +166,12 @@ def decode_segment(data: bytes, max_steps: int) -> list[SignedStep]:
 
 
 def segment_limit(certification: Certification) -> int:
-    """Return the most bytes that a certified segment's file may have."""
+    """Return the maximum size in bytes of the file with the steps that `certification` covers, for its download."""
     return (certification.certificate.step - certification.first_step) * MAX_STEP_BYTES
 
 
 def fetch_segment(ipfs: IpfsClient, certification: Certification, timeout: float | None = None) -> list[SignedStep]:
-    """Return the steps that a certificate names. Their signatures remain to be checked. Blocking.
+    """Download the signed steps that a certificate covers. Their signatures are not checked here. Blocking.
 
     Raises:
         InvalidEvidenceError: The file does not hold those steps.
@@ -166,7 +188,10 @@ def fetch_segment(ipfs: IpfsClient, certification: Certification, timeout: float
 
 
 def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification]) -> Counter[str]:
-    """Return each peer's samples in certified segments, without checking signatures. Raises like `fetch_segment`."""
+    """Download certified steps, and count the samples that each trainer processed in them, by peer ID. Blocking.
+
+    Signatures are not checked. Raises the errors of `fetch_segment`.
+    """
     samples = Counter[str]()
     for certification in certifications:
         for step in fetch_segment(ipfs, certification):
@@ -175,7 +200,10 @@ def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification])
 
 
 def store_evidence(ipfs: IpfsClient, parts: Sequence[memoryview], tag: str) -> str:
-    """Store a file that the chain will name, keep it under `tag`, and return its CID. Blocking."""
+    """Store a file of certified steps or of an accusation on IPFS, and return its CID. Blocking.
+
+    The file consists of `parts`, and is kept from garbage collection by the tag `{tag}/{cid}`.
+    """
 
     def store() -> str:
         cid = ipfs.add(parts, pin=False)
@@ -190,7 +218,12 @@ def store_evidence(ipfs: IpfsClient, parts: Sequence[memoryview], tag: str) -> s
 
 
 def read_evidence(ipfs: IpfsClient, cid: str, limit: int, timeout: float | None = None) -> bytes:
-    """Return a file of at most `limit` bytes that a stranger named. Raises InvalidEvidenceError or StorageError."""
+    """Download a file of certified steps or of an accusation, which an untrusted party named on chain. Blocking.
+
+    Raises:
+        InvalidEvidenceError: The file has more than `limit` bytes, is malformed, or has an unusual block layout.
+        StorageError: No peer provides the file, or the local store failed.
+    """
     try:
         data = ipfs.cat(Cid.parse(cid), limit, timeout=timeout)
     except INVALID_CONTENT as error:

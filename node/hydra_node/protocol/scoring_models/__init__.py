@@ -1,4 +1,6 @@
-"""Pretrained models for scoring, which give identical results on every machine.
+"""The pretrained models with which validators score submitted data. They give identical results on every machine.
 
-It may import `campaigns` and `compute`. Start at `catalog.py`, which chooses and loads the classes of `models.py`.
+Start at `catalog`, which chooses a campaign's models, checks that they are trusted and loads them. `models` has the
+text, image and speech encoders and the language model, which run in the exact arithmetic of `compute`. This package may
+import `campaigns` and `compute`.
 """

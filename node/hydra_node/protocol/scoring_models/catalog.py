@@ -1,7 +1,8 @@
-"""Choose, trust and load the pretrained models of a campaign. Importing this module does not import torch.
+"""Choose the pretrained models that score a campaign's data, check that they are trusted, and load them.
 
-A model's files are a program: a tokenizer can be random, crash its process or exhaust memory on one word, and no trial
-can show that it never does. So validators run only models whose digest they know.
+A model's files are in effect a program: a tokenizer can be random, crash its process or exhaust memory on one word, and
+no trial can show that it never does. So validators run only models whose digest they know. Importing this module does
+not import torch.
 """
 
 from __future__ import annotations
@@ -46,7 +47,13 @@ MULTILINGUAL_LANGUAGES = frozenset(_MULTILINGUAL_CODES.split())
 
 @dataclass(frozen=True, slots=True)
 class ScoringModels:
-    """The models by role; None where a campaign has none."""
+    """The loaded pretrained models with which a campaign's data is scored.
+
+    Attributes:
+        encoder: The model that embeds texts, images or speech, or None if the campaign has none.
+        language: The language model that measures whether a text is fluent, or None if the campaign has none.
+        is_multilingual: Whether the encoder is `MULTILINGUAL_ENCODER`.
+    """
 
     encoder: ImageEmbedder | SpeechEmbedder | TextEmbedder | None = None
     language: LanguageModel | None = None
@@ -54,7 +61,15 @@ class ScoringModels:
 
     @classmethod
     def load(cls, files: Mapping[str, Mapping[str, bytes]], modality: str) -> Self:
-        """Build the models from the contents of their files, by role. Raises UnsupportedModelError."""
+        """Build a campaign's scoring models from their files.
+
+        Args:
+            files: The contents of each model's files, by role ("encoder" or "language") and then by file name.
+            modality: The kind of the campaign's data: "text", "image" or "audio".
+
+        Raises:
+            UnsupportedModelError: A model's files are incomplete, or do not suit its role.
+        """
         if not files:
             return cls()
         from hydra_node.protocol.scoring_models import models
@@ -66,23 +81,27 @@ class ScoringModels:
         )
 
     def unreadable(self, languages: Sequence[str]) -> list[str]:
-        """Return the campaign's languages whose texts the encoder cannot compare with texts in the main language."""
+        """Return those of a campaign's `languages` that the text encoder cannot compare with the main language."""
         main, *others = languages
         related = MULTILINGUAL_LANGUAGES if self.is_multilingual and main in MULTILINGUAL_LANGUAGES else frozenset()
         return [code for code in others if code not in related]
 
     def time_item(self, text_bytes: int) -> float:
-        """Run each model on the largest possible item, and return the seconds. Raises UnsupportedModelError."""
+        """Measure the seconds that the models need on this machine for the largest item, with `text_bytes` of text.
+
+        Raises:
+            UnsupportedModelError: A model cannot be run.
+        """
         models = self.encoder, self.language
         return sum(model.time_item(text_bytes) for model in models if model is not None)
 
 
 def choose(kind: str, encoder: str, language_model: str, languages: Sequence[str] = ()) -> dict[str, str]:
-    """Return the hub names or folders of a campaign's models by role.
+    """Choose a campaign's scoring models, and return the Hugging Face name or the folder of each, by role.
 
     Args:
         kind: "text", "picture", "audio", or anything else for items that no pretrained model reads.
-        encoder: The sponsor's choice: a model, "multilingual", "none", or "" for the default.
+        encoder: The sponsor's choice of encoder: a model, "multilingual", "none", or "" for the default.
         language_model: The sponsor's choice of language model, or "" for the default, which accompanies any text
             encoder.
         languages: The texts' languages. The default encoder is the multilingual one if it knows more of them.
@@ -97,12 +116,19 @@ def choose(kind: str, encoder: str, language_model: str, languages: Sequence[str
 
 
 def in_folder(folder: Path) -> dict[str, Path]:
-    """Return the files of a model that scoring reads, by name."""
+    """Return the paths of those files in a pretrained model's `folder` that scoring needs, by file name."""
     return {name: folder / name for name in FILES if (folder / name).is_file()}
 
 
 def require_trusted(files: Mapping[str, Mapping[str, bytes]]) -> None:
-    """Fail unless every model is trusted in its role, given the contents of its files by role."""
+    """Check that each scoring model is a default one, or that its digest is listed in `HYDRA_TRUSTED_MODELS`.
+
+    Args:
+        files: The contents of each model's files, by role and then by file name.
+
+    Raises:
+        UnsupportedModelError: A model is not trusted in its role.
+    """
     trusted = {*DEFAULTS.values(), *os.environ.get(VARIABLE, "").replace(",", " ").split()}
     for role, contents in files.items():
         digest = _digest(role, contents)

@@ -1,6 +1,7 @@
-"""Pretrained transformers as pure functions from items to integers.
+"""Pretrained transformers that map items to integer embeddings or losses, with the same result on every validator.
 
-An item's result depends on nothing but the item: not on the machine, nor on the other items in its batch.
+An item's result depends on nothing but the item: not on the machine, nor on the other items in its batch. The models
+therefore run in exact arithmetic, with the kernels that training uses.
 """
 
 import abc
@@ -53,7 +54,7 @@ Forward = Callable[[Any, Batch], Tensor]
 
 
 class ExactModule:
-    """Runs a module with the same bits on every machine. Thread-safe.
+    """Runs a torch module's forward pass so that it gives bit-identical results on every machine. Thread-safe.
 
     Each new shape of a batch is traced into a graph, which takes up to seconds, so callers should use few shapes.
     Batches run one at a time, each on as many threads as torch would use.
@@ -66,7 +67,9 @@ class ExactModule:
         self._executor: execution.Executor | None = None
 
     def run(self, forward: Forward, batch: Mapping[str, Array]) -> Array:
-        """Return `forward(module, batch)` for float32 or int32 arrays. Every call must pass the same `forward`.
+        """Compute `forward(module, batch)` in exact arithmetic, for a `batch` of named float32 or int32 arrays.
+
+        Every call must pass the same `forward`, because its graph is cached by the shapes alone.
 
         Raises:
             UnsupportedModelError: The module cannot be traced for this batch.
@@ -97,10 +100,10 @@ class ExactModule:
 
 
 class ScoringModel(abc.ABC):
-    """A transformers model that computes in exact arithmetic. Thread-safe.
+    """The base class of the pretrained models that score data, with identical results on every machine. Thread-safe.
 
     Args:
-        files: The contents of those `catalog.FILES` that the model has.
+        files: The contents of the model's files by name, such as "config.json" and "model.safetensors".
 
     Raises:
         UnsupportedModelError: The files are incomplete or do not fit this kind of model.
@@ -122,7 +125,10 @@ class ScoringModel(abc.ABC):
         self._runner = ExactModule(module.get_submodule(self.part).eval())
 
     def time_item(self, text_bytes: int) -> float:
-        """Return the seconds that the largest item takes here, since the size of the files does not bound them."""
+        """Measure the CPU seconds that this model needs for the largest item, whose text has `text_bytes` bytes.
+
+        A validator does this before it accepts a campaign, since the size of a model's files does not bound its time.
+        """
         self._run_largest(text_bytes)  # also traces the graph and quantizes the weights
         # This thread takes part in the whole run, and its clock leaves out the time of other processes.
         started = time.thread_time()
@@ -143,7 +149,10 @@ class ScoringModel(abc.ABC):
 
 
 class TextModel(ScoringModel):
-    """A model that reads tokens. Its batches hold "tokens" (n, length), and a "mask" that is 0 for padding."""
+    """The base class of the scoring models that read text, which it tokenizes and pads into batches.
+
+    A batch holds "tokens" of shape (n, length), and a "mask" that is 0 for padding.
+    """
 
     def tokenize(self, text: str) -> list[int]:
         """Return the IDs of a text's tokens, without special ones."""
@@ -180,7 +189,7 @@ class TextModel(ScoringModel):
 
 
 class TextEmbedder(TextModel):
-    """Sentence embeddings by mean pooling (Reimers and Gurevych 2019)."""
+    """Embeds texts as int8 vectors, by averaging a transformer's token states (Reimers and Gurevych 2019)."""
 
     def embed(self, texts: Sequence[str]) -> NDArray[np.int8]:
         """Return the embeddings (n, width) of the texts' first `MAX_TOKENS` tokens."""
@@ -200,7 +209,7 @@ class TextEmbedder(TextModel):
 
 
 class ImageEmbedder(ScoringModel):
-    """The class token of a vision transformer."""
+    """Embeds images as int8 vectors, using the class token of a pretrained vision transformer."""
 
     def embed(self, images: Sequence[Image.Image]) -> NDArray[np.int8]:
         """Return the embeddings (n, width) of the images."""
@@ -235,15 +244,19 @@ class ImageEmbedder(ScoringModel):
 
 
 class SpeechEmbedder(ScoringModel):
-    """The mean state of Whisper's encoder (Radford et al. 2023), over a clip's own length instead of 30 seconds."""
+    """Embeds recordings as int8 vectors, by averaging the states of Whisper's encoder (Radford et al. 2023).
+
+    The encoder runs on about a clip's own length, instead of Whisper's usual 30 seconds.
+    """
 
     part = "encoder"
 
     def embed(self, spectrograms: Sequence[NDArray[np.float64]]) -> NDArray[np.int8]:
-        """Return the embeddings (n, width) of recordings.
+        """Return the embeddings of `n` recordings, as an array of shape (n, width).
 
         Args:
-            spectrograms: The mel bands (1 to `SPEECH_FRAMES`, 80) of each, in decibels relative to its peak.
+            spectrograms: The mel spectrogram of each recording, of shape (frames, 80) with 1 to `SPEECH_FRAMES` frames,
+                in decibels relative to its peak.
         """
         return _to_int8(np.concatenate([self._embed_one(each) for each in spectrograms]))
 
@@ -285,12 +298,15 @@ EMBEDDERS: dict[str, type[TextEmbedder | ImageEmbedder | SpeechEmbedder]] = {
 
 
 class LanguageModel(TextModel):
-    """A causal language model, which tells sentences from sequences of their words."""
+    """A pretrained causal language model, whose loss tells fluent sentences from words in an arbitrary order."""
 
     mapping = "MODEL_FOR_CAUSAL_LM_MAPPING"
 
     def losses(self, sequences: Sequence[Sequence[int]]) -> list[NDArray[np.int64]]:
-        """Return each token's negative log-likelihood, in `LOG_UNIT`. A sequence has 1 to `MAX_TOKENS` tokens."""
+        """Return the negative log-likelihood of each token of each sequence, as integers with `LOG_UNIT` units per nat.
+
+        A sequence has 1 to `MAX_TOKENS` token IDs.
+        """
         rows = self._map(sequences)
         return [_to_log_units(row[: len(sequence)]) for row, sequence in zip(rows, sequences, strict=True)]
 
