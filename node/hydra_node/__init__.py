@@ -12,9 +12,10 @@ Each package imports only from those below it:
     web        the HTTP server of both pages
     daemon     the background process that serves and trains for a wallet
     roles      what a sponsor, a contributor, a trainer and a verifier do
+    evaluation how good a model is, and whether it beats the baseline
     session    a wallet's settings, chain connection and peer
-    models     from a model and data to a program and back, without a chain
-    runner     a job on this machine: its sandbox, journal and replay
+    models     compiling a model and its data for trainers, and exporting the result
+    runner     running and replaying a job's steps on this machine, in a sandbox
     swarm      training among peers who trust each other, without a chain
     devnet     local chains for development
     protocol   what roles and validators must agree on: jobs, campaigns and their results
@@ -26,6 +27,8 @@ Each package imports only from those below it:
     ipfs       content-addressed storage and the bridge to Kubo
     chain      wallets, transactions, events and the contracts' bindings
     system     processes, memory and logging
+
+Any package may import `errors` and `events`, which define what Hydra raises and reports to its user.
 
 To follow a paid job, read `roles.sponsor.jobs.create`, then `roles.trainer`, then `hydra_validator.audit`.
 """

@@ -1,4 +1,4 @@
-"""The base class of user-facing errors."""
+"""`HydraError`, the base class of all errors that a user can act on, and the formatting of their messages."""
 
 import re
 from collections.abc import Mapping
@@ -17,11 +17,11 @@ _QUOTATION_OR_FLAG = re.compile(
 
 
 class HydraError(Exception):
-    """Base class of all errors that a user can act on.
+    """The base class of all errors that a user can act on.
 
     `str(error)` is "{what}; expected {expected}; {remedy}", omitting empty parts. The CLI prints it and exits with
     status 2. Each argument is also available as an attribute. Write an option as its flag, such as "--max-length":
-    a caller who knows it by another name gets that one, through `respell`.
+    `respell` translates it for a caller who uses Python or a job file.
 
     Args:
         what: What went wrong, including the offending value.
@@ -37,7 +37,12 @@ class HydraError(Exception):
         self._with_flags: tuple[str, str, str] | None = None
 
     def respell(self, names: Mapping[str, str]) -> None:
-        """Replace each flag in the message that is a key of `names`. This undoes any earlier call."""
+        """Rewrite the command-line flags in this error's message with the names that the caller uses, such as in
+        Python.
+
+        `names` maps a flag, such as "--max-length", to that name, such as "max_length". A later call starts again from
+        the original message.
+        """
         self._with_flags = self._with_flags or (self.what, self.expected, self.remedy)
         self.what, self.expected, self.remedy = (respell_flags(part, names) for part in self._with_flags)
 
@@ -51,7 +56,10 @@ class HydraError(Exception):
 
 
 def respell_flags(text: str, names: Mapping[str, str]) -> str:
-    """Return `text` with each flag that is a key of `names` written as an argument of Python or a key of TOML."""
+    """Rewrite the command-line flags in a message as Python arguments or TOML keys: "--lora 0" becomes "`lora=0`".
+
+    `names` maps each flag to rewrite to its new name. Flags in quoted values and in whole commands stay as they are.
+    """
 
     def spell(found: re.Match[str]) -> str:
         if found["list"] in names:  # "--drop a --drop b" is one list in Python and in TOML
@@ -72,7 +80,7 @@ def printable(text: str) -> str:
 
 
 class RefusedInputError(HydraError):
-    """Content is malformed or too large. That follows from its bytes alone, so trying again cannot help."""
+    """Some input is malformed or too large. The refusal follows from its bytes alone, so trying again cannot help."""
 
 
 class UnsupportedModelError(HydraError):

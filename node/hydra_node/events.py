@@ -39,10 +39,11 @@ class _Subject(msgspec.Struct, frozen=True, kw_only=True, tag_field="event", tag
 
 
 class Event(_Subject, frozen=True):
-    """Something that has happened. `print(event)` shows its message.
+    """Something that Hydra reports to its user while it works, such as progress or a payment. Printing shows the
+    message.
 
     Attributes:
-        message: A sentence for people. It is empty if the event is too frequent to print, and may quote strangers.
+        message: A sentence for people. It is empty if the event is too frequent to print, and may quote untrusted text.
         job: The number of the job or campaign that the event concerns, if any.
         round: The number of the voting round that the event concerns, if any.
         submission: The number of the submission that the event concerns, if any.
@@ -57,14 +58,14 @@ class Event(_Subject, frozen=True):
         return str(self.__struct_config__.tag)
 
     def fields(self) -> dict[str, Any]:
-        """Return the fields and the `details` by name, without the subjects that the event does not have."""
+        """Return the event's fields and `details` as one dict. `job`, `round` and `submission` are left out if None."""
         values = msgspec.structs.asdict(self)
         details = values.pop("details")
         absent = {name for name in _Subject.__struct_fields__ if values.get(name) is None}
         return {name: each for name, each in values.items() if name not in absent} | dict(details)
 
     def to_json(self) -> str:
-        """Return the line that `--json` prints."""
+        """Return the event as one line of JSON, as `--json` prints it. Its key "event" has the event's `kind`."""
         return json.dumps({"event": self.kind, **msgspec.to_builtins(self.fields(), enc_hook=str)})
 
     def __str__(self) -> str:
@@ -72,11 +73,11 @@ class Event(_Subject, frozen=True):
 
 
 Listener = Callable[[Event], object]
-"""Receives events. It may be called from any thread, and the work waits for it."""
+"""A callback that receives events. It may be called from any thread, and the work waits for it to return."""
 
 
 class Topic(StrEnum):
-    """What a `Notice` is about. The comments in the source name the keys of each topic's `details`."""
+    """The machine-readable subject of a `Notice` event. Comments in the source list the `details` that each one has."""
 
     NOTICE = auto()  # meant only for people
     # Anybody
@@ -84,7 +85,7 @@ class Topic(StrEnum):
     DELAYED = auto()  # a failure is tried again until it has passed
     DISK_FULL = auto()
     IN_BACKGROUND = auto()  # a node has taken over the wallet's duties; details: pid
-    INTERRUPTED = auto()
+    INTERRUPTED = auto()  # the message says how to resume
     NOTHING_TO_CLAIM = auto()
     PENDING = auto()  # a result that may pay this wallet is not final yet; details: final_at
     REPLICATED = auto()  # validators hold the data, so its owner may go offline
@@ -97,9 +98,9 @@ class Topic(StrEnum):
     JOB_CREATED = auto()  # details: reward_wei, and resumed, which is true if an equal request had opened the job
     JOB_SETTLED = auto()  # details: state, which is SETTLED or REFUNDED
     MODEL_PINNED = auto()  # the wallet's node has stored the trained parameters; details: cid
-    WAITING_FOR_COMMITTEE = auto()
-    KEEP_RUNNING = auto()
-    READS_PADDING = auto()
+    WAITING_FOR_COMMITTEE = auto()  # validators have not accepted the new job or campaign yet
+    KEEP_RUNNING = auto()  # the command must keep running until validators have accepted the job
+    READS_PADDING = auto()  # the model's outputs depend on how far a text is padded
     UNSERVED = auto()  # too few validators or trainers for a job or campaign that is about to be opened
     # A contributor
     PROPOSED = auto()  # the scores can be appealed; details: until_at
@@ -107,23 +108,23 @@ class Topic(StrEnum):
     SUBMISSION_COMMITTED = "committed"  # details: cid, items, fee_wei; `RESUMED` if it was committed before
     SUBMISSION_REVEALED = "revealed"  # validators can now fetch the data
     # A trainer
-    AWAITING_COMMITTEE = auto()
-    AWAITING_SEAT = auto()
-    SEATED = auto()
-    MOVED_ON = auto()
-    AWAITING_SETTLEMENT = auto()
+    AWAITING_COMMITTEE = auto()  # validators have not accepted the job yet
+    AWAITING_SEAT = auto()  # the trainer waits for a seat, one of the job's places for trainers
+    SEATED = auto()  # the trainer has got such a place
+    MOVED_ON = auto()  # the trainer has switched to another job, which has a free place
+    AWAITING_SETTLEMENT = auto()  # the work has ended, and validators have yet to confirm the pay
     BANNED = auto()
     BENCHMARK = auto()  # this machine's speed on a job's model
     LIAR_TRACED = auto()  # a gateway has found the browser that got it convicted
-    EXPELLED = auto()
+    EXPELLED = auto()  # validators have found a false step by this trainer
     FETCHING = auto()  # a job's model and data are being downloaded
     FETCHING_CHECKPOINT = auto()  # details: steps
     GATEWAY_RESULT = auto()  # details: browsers_wei, own_wei, delegated, checked, banned
-    HANDOVER_FAILED = auto()
+    HANDOVER_FAILED = auto()  # validators have not certified the last steps, which are not paid until they do
     JOB_FAILED = auto()
     LAUNCH = auto()  # the committee has started or restarted the training; details: launch, steps
     LEFT = auto()
-    PASSED_OVER = auto()
+    PASSED_OVER = auto()  # the trainer has skipped a job that does not suit it
     PAUSED = auto()
     RESULT_ADVERSE = auto()  # a result that slashes or underpays this trainer can be appealed; details: until_at
     RESUMED = auto()
@@ -159,7 +160,7 @@ class Topic(StrEnum):
 
 
 class Notice(Event, frozen=True):
-    """A change or a warning. Its `kind` is its `topic`."""
+    """An event that reports a change or a warning as a message. Its `topic` tells programs what it is about."""
 
     topic: StrEnum = Topic.NOTICE
 
@@ -169,34 +170,35 @@ class Notice(Event, frozen=True):
 
 
 class TokensMoved(Notice, frozen=True):
-    """The wallet has paid, received, staked or freed `amount_wei`, as the `topic` says."""
+    """An event that reports a payment: the wallet has sent, received, staked or freed `amount_wei`, as `topic` says."""
 
     topic: StrEnum
     amount_wei: int
 
 
 class Note(Event, frozen=True):
-    """A remark for people, such as which columns were read. `--json` prints it to stderr, as plain text."""
+    """An event with a remark that only people read, such as which columns were used. `--json` prints it to stderr."""
 
 
 class Busy(Event, frozen=True):
-    """A slow stage has begun or advanced. It lasts until the next event that is neither a `Note` nor `Planning`.
+    """An event that names the slow stage which an operation is in, for a progress indicator.
 
-    A count follows a colon, as in "testing the model: 120 of 900 rows". An empty message only ends the last stage.
+    The stage lasts until the next event that is neither a `Note` nor `Planning`. A count follows a colon, as in
+    "testing the model: 120 of 900 rows". An empty message only ends the last stage.
     """
 
 
 current_listener = ContextVar[Listener]("current_listener", default=lambda _event: None)
-"""The listener of the operation that the calling code is part of. A loop deep inside a library needs no parameter."""
+"""The callback that receives the running operation's events, so that code deep in a library can report progress."""
 
 
 def report_stage(message: str) -> None:
-    """Report a `Busy` event from code that has no listener at hand. Outside an operation, this does nothing."""
+    """Tell the user that a slow stage has begun, with a `Busy` event to the running operation's listener, if any."""
     current_listener.get()(Busy(message))
 
 
 def with_progress(items: Iterable[T], total: int, stage: str, unit: str = "rows") -> Iterator[T]:
-    """Yield `total` items, and report how many of them are done, at the start and then every few seconds."""
+    """Yield the `items` of a long loop, and every few seconds report its progress as "STAGE: 120 of TOTAL UNIT"."""
     due_at = 0.0
     for done, item in enumerate(items):
         if time.monotonic() >= due_at:
@@ -215,13 +217,18 @@ def print_event(event: Event) -> None:
 
 
 class Locked(Event, frozen=True):
-    """The contracts hold something for this wallet, until `until_at` at the latest if that is known."""
+    """Tokens of this wallet that the contracts still hold, as the message says, until `until_at` at the latest if
+    known.
+    """
 
     until_at: int | None
 
 
 class Departure(Event, frozen=True):
-    """`leave` has done what it can for now. Once nothing is `locked`, the wallet has everything back."""
+    """The result of `Client.leave`: what is still `locked` in the contracts, and the wallet's balance `tokens_wei`.
+
+    Once nothing is locked, the wallet has everything back.
+    """
 
     locked: list[Locked]
     tokens_wei: int
@@ -231,28 +238,32 @@ class Departure(Event, frozen=True):
 
 
 class Planning(Event, frozen=True, tag="note"):
-    """What was inferred or changed on the way to a `Plan`, such as the task or the truncated samples."""
+    """An event that reports something which was inferred or changed while planning a job, such as truncated samples."""
 
 
 class Plan(Event, frozen=True, kw_only=True):
-    """What a training job would train, take and cost. `print` shows the main points, and `appendix` has the rest.
+    """The plan of a training job: what it would train, how long it would take and what it would cost.
 
-    Without a network or a reward, the terms are None. For a local run, so are the times, traffic and disk of a swarm.
+    Printing it shows the main points, and `appendix` has the rest. Without a network or a reward, the prices and
+    deadlines are None. For a local run, so are the estimates of time, traffic and disk for several trainers.
 
     Attributes:
-        spec: The training spec, as JSON values.
+        spec: The JSON document that defines the job.
         first_gradient: The digest of the first gradient, which is the same on every machine.
         gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
-        samples_per_s: The speed of one core of this machine, on which the times rest.
-        baseline: The best baseline, if the task has one: its `method`, its `metric` and its cross-validated `score`.
+        samples_per_s: The training speed of one core of this machine, on which the estimated times rest.
+        baseline: The best cheap model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
         larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
         appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
-        rate_wei: The pay for each certified sample.
+        rate_wei: The pay for each sample that validators certify.
         cost_wei: What the sponsor spends if the job completes, with all fees.
         stake_wei: What each trainer must stake.
         fee_wei: The validators' part of the reward.
         audit_overhead: What the validators will compute, as a share of what the trainers do.
-        lan_seconds: The training time on a LAN; `slow_link_seconds` is that on the slowest links of the spec.
+        window_seconds: The voting window: the time that validators have to accept the job, and for each phase of a
+            vote.
+        lan_seconds: The estimated training time on a local network.
+        slow_link_seconds: The estimated training time on the slowest links that the spec allows.
     """
 
     spec: dict[str, Any]
@@ -281,7 +292,7 @@ class Plan(Event, frozen=True, kw_only=True):
 
 
 class Progress(Event, frozen=True):
-    """A job's phase or its number of certified `steps` has changed. The chain counts one step for each all-reduce.
+    """An event that reports a new phase of a job, or a new number of training `steps` that validators have certified.
 
     `loss` is the mean training loss of the latest steps, if it is known.
     """
@@ -308,7 +319,10 @@ class ModelExported(Event, frozen=True, tag="model"):
 
 
 class Validated(Event, frozen=True):
-    """The checkpoint after `step` optimizer steps has these validation `metrics`. If it `is_best`, then so far."""
+    """An event that reports the validation `metrics` of the checkpoint after `step` optimizer steps.
+
+    `is_best` says whether this is the best checkpoint so far.
+    """
 
     step: int
     metrics: dict[str, float]
@@ -316,7 +330,7 @@ class Validated(Event, frozen=True):
 
 
 class Evaluated(Event, frozen=True):
-    """A job's model was run on a test set. `outcome` has the fields of an `Outcome`, as JSON values."""
+    """An event that reports a model's results on a test set. `outcome` is an `Outcome` as JSON values."""
 
     outcome: dict[str, Any]
 
@@ -325,7 +339,10 @@ class Evaluated(Event, frozen=True):
 
 
 class Scored(Event, frozen=True):
-    """A submission's final result. If none of its `items` could be scored, `reason` says why."""
+    """The final result of a submission to a campaign: how many of its `items` were `accepted`, and the pay for them.
+
+    If no item could be scored, `reason` says why.
+    """
 
     accepted: int
     items: int
@@ -337,19 +354,21 @@ class Scored(Event, frozen=True):
 
 
 class Joined(Event, frozen=True):
-    """The trainer has joined a job of `steps` steps, which pays `rate_wei` for each certified sample."""
+    """An event that reports that this trainer has joined a job of `steps` steps, which pays `rate_wei` per sample."""
 
     steps: int
     rate_wei: int
 
 
 class Step(Event, frozen=True, kw_only=True):
-    """The swarm has committed the step number `step`, counted from 0.
+    """An event that reports one training step which a job's trainers have completed together.
 
     Attributes:
+        step: The number of the step, counted from 0.
+        launch: The number of the run of the job's trainers, which grows each time that validators restart them.
         share: This trainer's part of the step's `samples`; `shares` has every peer's part.
-        credited: This trainer's samples in all steps so far, which are paid once they are certified.
-        samples_per_s: The speed of the whole swarm.
+        credited: This trainer's samples in all steps so far, which are paid once validators certify them.
+        samples_per_s: The speed of all trainers together.
         compute: The seconds that this trainer spent on each part of the step.
         digest: The digest of the training state after the step.
     """
@@ -370,7 +389,7 @@ class Step(Event, frozen=True, kw_only=True):
 
 
 class Done(Event, frozen=True):
-    """The trainer's part in a job has ended, with these totals."""
+    """An event that reports the end of this trainer's work on a job, with its total steps, samples and claimed pay."""
 
     steps: int
     samples: int
@@ -378,7 +397,7 @@ class Done(Event, frozen=True):
 
 
 class Deployed(Event, frozen=True):
-    """A new network's `contracts` exist at these addresses, and its deployment file is at `path`."""
+    """The result of deploying Hydra's contracts: their addresses by name, and the `path` of the deployment file."""
 
     chain_id: int
     contracts: dict[str, str]
@@ -386,7 +405,7 @@ class Deployed(Event, frozen=True):
 
 
 class NetworkJoined(Event, frozen=True):
-    """A network's settings are saved, and the `wallet` at `address` has these balances on it."""
+    """The result of joining a network: the name and `address` of the `wallet` in use, and its tokens and gas."""
 
     chain_id: int
     wallet: str
@@ -396,7 +415,10 @@ class NetworkJoined(Event, frozen=True):
 
 
 class AwaitingFunds(Event, frozen=True):
-    """A volunteer cannot start until `address` receives `missing_wei` in tokens and, if it `needs_gas`, some ether."""
+    """An event that asks the user to fund a wallet, before it can stake and train on a public chain.
+
+    `address` must receive `missing_wei` in tokens and, if it `needs_gas`, some of the chain's native coin.
+    """
 
     address: str
     missing_wei: int
@@ -404,13 +426,13 @@ class AwaitingFunds(Event, frozen=True):
 
 
 class DashboardStarted(Event, frozen=True, tag="dashboard"):
-    """The dashboard is served at `url`. Whoever has this link can use the dashboard, so keep it secret."""
+    """An event that gives the `url` of a started dashboard. Whoever has this link can use it, so keep it secret."""
 
     url: str
 
 
 class GatewayStarted(Event, frozen=True, tag="gateway"):
-    """A gateway serves its page at `url`, and its node at the multiaddr `peer`."""
+    """An event that reports a started gateway: the `url` of its page for browsers, and its node's multiaddr `peer`."""
 
     url: str
     port: int

@@ -18,7 +18,10 @@ from hydra_node.system.options import require_type
 
 
 class Campaign(EscrowHandle[Dataset]):
-    """A call for data. Get one from `Client.create_campaign` or `Client.campaign`. `wait` returns the reviewed data."""
+    """A campaign, which pays people to contribute data. Get one from `Client.create_campaign` or `Client.campaign`.
+
+    Contributors `submit` to it. For its sponsor, `wait` returns the collected and reviewed `Dataset`.
+    """
 
     def submit(
         self,
@@ -52,16 +55,17 @@ class Campaign(EscrowHandle[Dataset]):
     def invite(
         self, address: str | None = None, *, max_items: int | None = None, gateway: str = ""
     ) -> CampaignInvitation:
-        """Vouch for a contributor, as the campaign's sponsor.
+        """Invite one contributor to the campaign, and reserve part of its budget for them. Only the sponsor can do
+        this.
 
-        The price of its items is set aside for it, and is the most that it earns, bonuses included. It may submit them
-        in several parts, down to a single item, for the lowest fee.
+        The price of the invited items is the most that the contributor earns, bonuses included. They may submit the
+        items in several parts, down to a single item, for the lowest fee.
 
         Args:
             address: The contributor's address, or a local wallet's name. Without one, the result has a secret `link`
                 for the first account that uses it.
-            max_items: The most items that it covers. Default: a thirtieth of the wanted items, and no more than the
-                campaign has prompts.
+            max_items: The most items that the invitation covers. Default: a thirtieth of the wanted items, and no more
+                than the campaign has prompts.
             gateway: The URL of the page that a link opens. Without it, append the link to any gateway's URL.
 
         Raises:
@@ -71,10 +75,10 @@ class Campaign(EscrowHandle[Dataset]):
         return invitations.invite_one(self._session, self.number, address, max_items, gateway)
 
     def invite_group(self, count: int, *, max_items: int | None = None, gateway: str = "") -> list[CampaignInvitation]:
-        """Make a link for each of `count` people, up to 100, as `invite` does.
+        """Create a secret invitation link for each of `count` contributors, up to 100. See `invite` for the arguments.
 
-        By default they share equally what the budget still covers. If the campaign admits strangers, one more such
-        share is left for those. Nobody gets more items than the campaign has prompts.
+        By default they share equally what the budget still covers. If the campaign also admits uninvited contributors,
+        one more such share is left for those. Nobody gets more items than the campaign has prompts.
         """
         return invitations.invite_group(self._session, self.number, count, max_items, gateway)
 
@@ -88,16 +92,18 @@ class Campaign(EscrowHandle[Dataset]):
         return campaign_status(self._session, self.number)
 
     def review(self) -> Review:
-        """Fetch and check what the campaign has received so far, and return its review. `wait` applies the decisions.
+        """Fetch and check the submissions so far, and return a `Review` in which the sponsor can drop or correct items.
+
+        The dataset that `wait` returns reflects those decisions.
 
         Raises:
-            HydraError: The wallet is not its sponsor, it has ended without a result, or its data or the
-                moderation model is unavailable.
+            HydraError: The wallet is not the campaign's sponsor, the campaign has ended without a result, or its data
+                or the moderation model is unavailable.
         """
         return follow.review(self._session, self.number)
 
     def export(self, out: str | Path) -> int:
-        """Wait for the reviewed data, and save it as `Dataset.export` does."""
+        """Wait for the campaign to end, save its dataset as `Dataset.export` does, and return the number of items."""
         return self.wait().export(out)
 
     def as_source(self) -> str:

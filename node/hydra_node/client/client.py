@@ -91,13 +91,16 @@ class Client:
 
     @property
     def devnet(self) -> Devnet:
-        """The local network in `config.home`, which the client uses unless it is configured for another."""
+        """The local development network in `config.home`, which the client uses unless it is configured for another."""
         from hydra_node.devnet.network import Devnet
 
         return Devnet(self.session.devnet_folder)
 
     def diagnose(self) -> list[Finding]:
-        """Check the disk, arithmetic, wallets, chain, clock, balances, port and peers. This needs no password."""
+        """Check this machine's setup, as `hydra-node doctor` does, and return a finding for each check.
+
+        The checks cover the disk, arithmetic, wallets, chain, clock, balances, port and peers. They need no password.
+        """
         from hydra_node.roles.participant.diagnostics import diagnose
 
         return diagnose(self.session)
@@ -119,13 +122,17 @@ class Client:
         return networks.deploy(self.session, Path(out), profile, parameters or {})
 
     def invite(self) -> str:
-        """Return a link with which others can `join` this network on a public chain. It holds no endpoint."""
+        """Return a link with which others can `join` this network on a public chain. The link does not hold your RPC
+        URL.
+        """
         from hydra_node.roles.participant import networks
 
         return networks.invite(self.session)
 
     def join(self, link: str, *, rpc: str = "", name: str = "", replace: bool = False) -> NetworkJoined:
-        """Verify the network of a link, save its settings and use them. Creates a key or a wallet if needed.
+        """Join the network that an invitation link names: verify it, save its settings, and use them from now on.
+
+        This creates a key or a wallet if one is needed.
 
         Args:
             link: A host's invitation, or what `invite` returned.
@@ -140,17 +147,18 @@ class Client:
             return networks.join(self.session, link, rpc, replace=replace, name=name)
 
     def computers(self) -> list[Computer]:
-        """List the computers of a hosted network, and the browser tabs that people lend it. This is one request.
+        """List the computers of a hosted network, and the browser tabs that people lend it for training.
 
         The list is empty on a network without a host, and for a member whom the host does not allow to sponsor.
         """
         return fetch_computers(self.session.reader.rpc)
 
     def leave(self) -> Departure:
-        """Take no more work, claim all pay and refunds, and unbond and withdraw all stake. Repeat it until all is back.
+        """Leave the network: take no more work, claim all pay and refunds, and unbond and withdraw all stake.
 
-        It gives nothing up. A sponsor's jobs go on, a background node still reveals and serves submitted data, and a
-        validator first finishes the jobs that it has accepted. Nothing is deleted.
+        Unbonding takes time, so call this again until nothing is locked. Nothing is forfeited or deleted: a sponsor's
+        jobs go on, a background node still reveals and serves submitted data, and a validator first finishes the jobs
+        that it has accepted.
 
         Returns:
             What is still `locked`, and until when. If nothing is, the message says how to uninstall.
@@ -167,7 +175,7 @@ class Client:
 
     @property
     def storage(self) -> Storage:
-        """What the wallet's node keeps on disk."""
+        """The datasets, models and other content that the wallet's node keeps on disk, to list or to remove."""
         from hydra_node.client.storage import Storage
 
         kubo_api = self.config.ipfs_api if self.session.host_key is None else ""  # a hosted network's data is private
@@ -208,19 +216,25 @@ class Client:
         account.transfer(self.session, amount, to)
 
     def stake(self, amount: Amount, role: RoleName = "trainer") -> None:
-        """Add to the wallet's stake, which dishonest work can cost."""
+        """Deposit tokens as the wallet's stake, which trainers and validators need and can lose for dishonest work."""
         account.stake(self.session, amount, parse_role(role))
 
     def unstake(self, amount: Amount, role: RoleName = "trainer") -> int:
-        """Start to unbond stake that no job holds, or "all" of it. Return the Unix time from which to `withdraw`."""
+        """Start to unbond an `amount` of the stake that no job holds, or "all" of it.
+
+        Returns:
+            The Unix time from which `withdraw` can move the tokens back to the wallet.
+        """
         return account.unstake(self.session.for_withdrawal(), amount, parse_role(role))
 
     def withdraw(self, role: RoleName = "trainer") -> int:
-        """Move unbonded stake back to the wallet, and return it in wei."""
+        """Move stake whose unbonding has ended back to the wallet, and return the amount in wei."""
         return account.withdraw(self.session.for_withdrawal(), parse_role(role))
 
     def claim(self) -> int:
-        """Collect the wallet's rewards, fees and refunds, and return them in wei. Also frees ended jobs' stake."""
+        """Collect the wallet's rewards, fees and refunds, and return their sum in wei. This also frees ended jobs'
+        stake.
+        """
         return account.claim(self.session.for_withdrawal())
 
     def transactions(self) -> list[Transaction]:
@@ -234,9 +248,10 @@ class Client:
     # Training jobs
 
     def plan_job(self, request: JobRequest, *, local: bool = False) -> Plan:
-        """Trace and check a job, and return what it would take and cost. Nothing is spent or published.
+        """Prepare and check a training job without opening it, and return its estimated time and cost.
 
-        This needs no wallet, and only the cost needs a network. With `local`, it plans for `train_locally`.
+        Nothing is spent or published. This needs no wallet, and only the cost needs a network. With `local`, the plan
+        is for `train_locally`.
 
         Raises:
             UnsupportedOperatorError: The model or the loss uses an unsupported operator, or branches on a value.
@@ -268,12 +283,11 @@ class Client:
         return train_locally(self.session, request, Path(out))
 
     def create_job(self, request: JobRequest, *, wait: bool = False, out: str | Path | None = None) -> Job:
-        """Plan a job, publish its model and data, and escrow its reward. An equal request returns the same job.
+        """Open a paid training job: plan it, publish its model and data, and put its reward in escrow.
 
         This returns once validators hold the inputs, so that you may go offline. A background node then measures the
-        checkpoints, fetches the model and the refund, and exits.
-        It raises like `plan_job`. An interruption cannot take back a signed
-        transaction, so funds may be in escrow after it: an equal request then finds the job.
+        checkpoints, fetches the model and the refund, and exits. An equal request returns the same job, so after an
+        interruption, which may leave funds in escrow, repeat the call. It raises the errors of `plan_job`.
 
         Args:
             request: What to train.
@@ -289,7 +303,7 @@ class Client:
         return Job(self.session, number)
 
     def job(self, number: int) -> Job:
-        """Return anybody's training job. Raises NoSuchJobError."""
+        """Return a handle for the training job with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.jobs import Job
 
         listing.require_job(self.session.reader, number, Kind.TRAINING)
@@ -376,7 +390,9 @@ class Client:
 
     @property
     def volunteer(self) -> Volunteer:
-        """The daemon, which runs the wallet's node in the background and can train in the computer's spare time."""
+        """The controls of the background process that runs the wallet's node and can train in the computer's spare
+        time.
+        """
         from hydra_node.client.volunteer import Volunteer
 
         return Volunteer(self.session)
@@ -385,10 +401,11 @@ class Client:
 
     @extras.explained()
     def create_campaign(self, request: CampaignRequest, *, wait: bool = False) -> Campaign:
-        """Escrow a reward for data like a reference set, or for speech. An equal request returns the same campaign.
+        """Open a campaign that pays for speech, or for data like your own examples, and put its reward in escrow.
 
         This returns once validators hold its files, so that contributors can submit and you may go offline. A
-        background node then fetches the accepted data and the refund, and exits.
+        background node then fetches the accepted data and the refund, and exits. An equal request returns the same
+        campaign.
 
         Args:
             request: What to collect.
@@ -401,7 +418,7 @@ class Client:
         return Campaign(self.session, open_campaign(self.session, request, wait=wait))
 
     def campaign(self, number: int) -> Campaign:
-        """Return anybody's campaign, such as to submit data to it. Raises NoSuchJobError."""
+        """Return a handle for the campaign with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.campaigns import Campaign
 
         listing.require_job(self.session.reader, number, Kind.CAMPAIGN)
@@ -412,7 +429,7 @@ class Client:
         return listing.list_jobs(self.session, Kind.CAMPAIGN)
 
     def submission(self, number: int) -> Submission:
-        """Return one of the wallet's submissions. Raises NoSuchJobError."""
+        """Return a handle for one of this wallet's submissions of data to a campaign. Raises NoSuchJobError."""
         from hydra_node.client.submissions import Submission
 
         if not any(each.submission == number for each in self.submissions()):
@@ -421,7 +438,7 @@ class Client:
         return Submission(self.session, number)
 
     def submissions(self) -> list[SubmissionStatus]:
-        """List the wallet's submissions. This needs no password."""
+        """List the state of all data that this wallet has submitted to campaigns. This needs no password."""
         from hydra_node.roles.contributor.status import statuses
 
         return statuses(self.session)
@@ -430,7 +447,7 @@ class Client:
     def create_dataset(
         self, source: Source, *, columns: ReadOptions | None = None, license_name: str = "none"
     ) -> Dataset:
-        """Import a file, a folder, a CID or the data of a campaign.
+        """Import a file, a folder, a CID or the data of a campaign as a dataset in IPFS, on which jobs can train.
 
         Peers can read the dataset while the wallet's node runs.
         """

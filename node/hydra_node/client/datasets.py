@@ -32,5 +32,5 @@ class Dataset:
         return datasets.export(self._session, self.cid, Path(out))
 
     def as_source(self) -> str:
-        """Return the dataset's name on the command line, which is its CID."""
+        """Return the string by which a request or a command names this dataset, which is its CID."""
         return self.cid

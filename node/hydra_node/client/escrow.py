@@ -1,4 +1,4 @@
-"""What jobs and campaigns have in common once their reward is in escrow: they are found again, followed or canceled."""
+"""The base classes of the handles for jobs, campaigns and submissions, which can be followed, canceled or appealed."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
@@ -15,7 +15,9 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Handle(ABC, Generic[T]):
-    """A job, campaign or submission on chain. It holds no state, so any process can look it up again.
+    """A reference to a job, a campaign or a submission on chain, with which to wait for its result.
+
+    A handle holds no state, so any process can look the same thing up again by its number.
 
     Attributes:
         number: The ID on chain. Jobs and campaigns share one sequence.
@@ -38,7 +40,7 @@ class Handle(ABC, Generic[T]):
             return following.wait(timeout)
 
     def watch(self) -> Iterator[Event]:
-        """Like `wait`, but yield the events on the way."""
+        """Follow the job, campaign or submission to its end as `wait` does, and yield its events on the way."""
         _ = self._session.signer
         with self._session.start(self._follow) as following:
             yield from following.watch()
@@ -48,15 +50,18 @@ class Handle(ABC, Generic[T]):
 
 
 class EscrowHandle(Handle[T]):
-    """A job or a campaign."""
+    """A reference to a job or a campaign, whose reward is in escrow. It adds canceling and appealing to a `Handle`."""
 
     def cancel(self) -> None:
         """Cancel your job or campaign, or end it if it is overdue. Work that has begun is still paid.
 
-        The owner of a hosted network can cancel anybody's. Trainers then get a notice of a minute.
+        The owner of a hosted network can cancel anybody's job. Its trainers then get one minute's notice.
         """
         escrow.cancel(self._session, self.number)
 
     def appeal(self) -> None:
-        """Pay twice the validator fee for all validators to repeat the latest round, whose result is not final yet."""
+        """Appeal the validators' latest vote on the pay while it is not final, so that all validators vote again.
+
+        This costs twice the validator fee.
+        """
         appeal_round(self._session, self.number, self._session.signer.settlements.round(self.number).number)

@@ -24,11 +24,12 @@ class Job(EscrowHandle["Job"]):
 
     @extras.explained()
     def export(self, out: str | Path, *, step: int | None = None) -> ModelExported:
-        """Save the best checkpoint by validation, with a model card that shows how to load it.
+        """Save the job's model at the checkpoint that validated best, with a model card that shows how to load it.
 
-        If the request named no model and training has not matched the free baseline, the export holds that instead.
-        This works as soon as a checkpoint is kept, and the card says if the job is not final yet. Only the machine
-        that has created the job keeps checkpoints. Any other gets the last one, which validators keep for 30 days.
+        If the request named no model and training has not matched the baseline, a cheap scikit-learn model, the export
+        holds the baseline instead. This works as soon as a checkpoint is kept, and the card says if the job is not
+        final yet. Only the machine that has created the job keeps checkpoints. Any other gets the last one, which
+        validators keep for 30 days.
 
         Args:
             out: A folder to create, or a .safetensors file for the weights alone.
@@ -42,7 +43,10 @@ class Job(EscrowHandle["Job"]):
         return export_model(self._session, self.number, Path(out), step)
 
     def curve(self) -> ValidationCurve:
-        """Return the validation results that this machine has so far, beside the baseline. This computes nothing."""
+        """Return the validation score of each checkpoint that this machine has measured so far, and the baseline's.
+
+        This only reads saved results, and computes nothing.
+        """
         from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 
         return RunFolder.of_job(self._session.config.home, self._session.reader, self.number).curve()

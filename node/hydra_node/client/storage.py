@@ -1,4 +1,4 @@
-"""What a wallet's node keeps on disk."""
+"""List and remove the content that a wallet's node keeps on disk."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from hydra_node.ipfs.kubo.bridge import copy_from_kubo, copy_to_kubo
 
 
 class ContentState(StrEnum):
-    """How much of some content the node has."""
+    """Whether the node has all blocks of some pinned content, or only a part."""
 
     INCOMPLETE = auto()
     WHOLE = auto()
@@ -20,7 +20,7 @@ class ContentState(StrEnum):
 
 @dataclass(frozen=True, order=True)
 class Content:
-    """Content that the node keeps. Its `tag` says why, and is empty if the user asked for it."""
+    """A dataset, model or other content that a node pins. `tag` says why, and is empty if the user asked for it."""
 
     cid: str
     state: ContentState
@@ -28,7 +28,10 @@ class Content:
 
 
 class Storage:
-    """The block store of a wallet's node, whether or not that is running. A `cid` may also be "campaign:N"."""
+    """The content that a wallet's node keeps on disk, which can be managed whether or not the node is running.
+
+    Get it from `Client.storage`. Wherever a method takes a `cid`, "campaign:N" names that campaign's dataset.
+    """
 
     def __init__(self, store: BlockStore, resolve: Callable[[str], str], kubo_api: str) -> None:
         self._kubo_api = kubo_api

@@ -1,4 +1,4 @@
-"""A contributor's path from a file to its pay, and the handle of a submission."""
+"""The handle of a contributor's submission to a campaign."""
 
 import asyncio
 
@@ -19,10 +19,11 @@ class Submission(Handle[Scored]):
         return next(each for each in statuses(self._session) if each.submission == self.number)
 
     def cancel(self) -> None:
-        """Revoke the submission and stop serving it. This cannot erase copies that others have.
+        """Withdraw the submitted data from its campaign, and stop serving it. This cannot erase copies that others
+        have.
 
-        Until the campaign closes, this forfeits the pay and the bond. After that, you keep both. Later jobs
-        and exports always leave the items out.
+        Until the campaign closes, this forfeits the pay and the bond. After that, you keep both. Later jobs and exports
+        always leave the items out.
         """
         workflow.revoke(self._session, self.number)
 

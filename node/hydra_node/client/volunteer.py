@@ -32,16 +32,17 @@ MAX_PAUSE_HOURS = 24 * 365
 
 @dataclass(frozen=True, kw_only=True)
 class VolunteerStatus:
-    """What a computer is doing for Hydra.
+    """The state of a computer's background node and of its trainers, as `Volunteer.status` returns it.
 
     Attributes:
         pid: The process that runs the wallet's node, or None if the node is not running.
         address: The multiaddr at which the node serves peers.
         unlocked: Whether the node can sign, which revealing data and claiming rewards require.
         processes: The IDs of all processes that share the node.
-        log: The daemon's log file.
         trainers: One report for each wallet that has trained here, however its trainer was started.
         paused: The reason for a pause that `resume` would end, or an empty string.
+        starts_at_login: Whether the system starts the background process at each login.
+        log: The background process's log file.
     """
 
     pid: int | None
@@ -55,10 +56,10 @@ class VolunteerStatus:
 
 
 class Volunteer:
-    """The daemon, which runs a wallet's node in the background and can train. Get it from `Client.volunteer`.
+    """Controls the daemon, a background process that runs a wallet's node and can train in the computer's spare time.
 
-    Each wallet can have a daemon, but only one in a home trains or starts at login.
-    The limits, the pause and the status also cover the home's other trainers.
+    Get it from `Client.volunteer`. Each wallet can have a daemon, but of those that share Hydra's home folder, only one
+    trains or starts at login. The limits, the pause and the status also cover the other trainers in that folder.
     """
 
     def __init__(self, session: Session) -> None:
@@ -138,9 +139,10 @@ class Volunteer:
         return bool(stopped)
 
     def start_at_login(self, *, enabled: bool = True) -> None:
-        """Have the system start the daemon at each login, or no longer. It trains only if the last `start` did.
+        """Have the operating system start the daemon at each login, or stop doing so if `enabled` is false.
 
-        On a public chain, this saves the wallet's password in the system's keyring, unless there is a password file.
+        The daemon then trains only if the last `start` did. On a public chain, this saves the wallet's password in the
+        system's keyring, unless there is a password file.
 
         Raises:
             HydraError: Another wallet volunteers, or there is neither a keyring nor a password file.
@@ -190,15 +192,17 @@ class Volunteer:
         pause.begin(self._home, pause.Pause(until=hours and time.time() + 3600 * hours))
 
     def resume(self) -> None:
-        """End a pause. The limits still apply."""
+        """End a pause, so that the trainers compute again. The saved limits, such as on the hours, still apply."""
         pause.end(self._home)
 
     def limits(self) -> Limits:
-        """Return the saved limits, with a volunteer's defaults for the rest."""
+        """Return the saved limits on when and how much this computer trains, with defaults for those not saved."""
         return LimitSource(self._home, defaults=Limits.for_volunteer()).read()
 
     def set_limits(self, **changes: object) -> None:
-        """Save limits, which running trainers adopt within seconds. If one is invalid, none is saved.
+        """Change the limits on when and how much this computer trains. Running trainers adopt them within seconds.
+
+        If one limit is invalid, none is saved.
 
         Args:
             **changes: Attributes of `Limits`, such as `hours="22:00-07:30"`. None or "" restores the default.
@@ -242,7 +246,10 @@ class Volunteer:
         return ""
 
     def duties(self) -> list[str]:
-        """Return what the wallet has yet to finish, such as "contributor of job 3". This needs no password."""
+        """List the unfinished roles for which the wallet's node must keep running, such as "contributor of job 3".
+
+        This needs no password.
+        """
         from hydra_node.daemon.duties import DutyList
 
         session = self._session

@@ -1,8 +1,8 @@
-"""Clips of sound, and their conversion from and to files.
+"""Decode audio files to *clips*, the form in which Hydra stores recordings, and encode clips as WAV files.
 
 A clip is a read-only 1-D int16 array: one channel at `SAMPLE_RATE`. A file is decoded once, by whoever publishes it,
-and only the samples travel. So everybody works on the same numbers, although decoders round differently, and nobody
-who receives a clip runs FFmpeg on a stranger's bytes.
+and only the samples travel. So everybody works on the same numbers, although decoders round differently, and nobody who
+receives a clip runs FFmpeg on untrusted bytes.
 """
 
 import io
@@ -30,7 +30,8 @@ FULL_SCALE = 32_768
 """Dividing a clip by this gives a waveform between -1 and 1."""
 SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac", ".amr", ".awb",
             ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph")  # fmt: skip
-"""The endings of audio files. Some cannot be decoded, but a table that names them is still one of speech."""
+"""The file endings that count as audio. Some cannot be decoded, but a table that names such files is still speech data.
+"""
 _SPEAKER_COLUMNS = ("speaker", "speaker_id", "client_id")
 VOICE_WARNING = (
     "a voice identifies its speaker, even without a name, and can be imitated from recordings; "
@@ -61,7 +62,7 @@ _RESTRICTIONS = {
 
 
 class Excerpt(NamedTuple):
-    """A stretch of a recording, in seconds from its beginning."""
+    """A part of a longer recording, from `start` to `end`, in seconds from its beginning."""
 
     start: float
     end: float
@@ -69,12 +70,12 @@ class Excerpt(NamedTuple):
 
 @extras.explained()
 def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
-    """Decode an audio file to a clip, mixing its channels and resampling it. Tags are left behind.
+    """Decode an audio file to a clip of 16-bit mono samples at 16 kHz. The file's tags are discarded.
 
     Args:
         data: The file's contents, or the open file.
-        part: The stretch to decode, of a file of any length. A file that lasts just as long as the part has been cut
-            out already, and is decoded whole.
+        part: The part to decode, of a file of any length. A file that lasts just as long as the part is assumed to have
+            been cut out already, and is decoded whole.
 
     Raises:
         InvalidDataError: The file is corrupt or empty, has an unsupported format, or ends before the part does, or the
@@ -115,7 +116,7 @@ def from_waveform(waveform: NDArray[np.floating], rate: int) -> Clip:
 
 
 def is_silent(clip: Clip) -> bool:
-    """Return whether a clip has no more sound than a muted microphone gives."""
+    """Return whether a recording is as quiet as a muted microphone: its peaks are 60 dB or more below full scale."""
     return int(clip.max()) - int(clip.min()) < _SILENT_RANGE
 
 
@@ -125,19 +126,23 @@ def speaker_columns(names: Iterable[str]) -> list[str]:
 
 
 def from_bytes(data: bytes) -> Clip:
-    """Return the clip that `to_bytes` stored. This runs no decoder. Raises ValueError if the length is invalid."""
+    """Return the int16 samples of a recording that `to_bytes` serialized. No audio decoder runs.
+
+    Raises:
+        ValueError: The data is empty, too long, or has an odd number of bytes.
+    """
     if not 0 < len(data) <= 2 * MAX_SAMPLES or len(data) % 2:
         raise ValueError(f"a clip must have 1 to {MAX_SAMPLES:,} samples of two bytes, but has {len(data):,} bytes")
     return np.frombuffer(data, "<i2")
 
 
 def to_bytes(clip: Clip) -> bytes:
-    """Return a clip's samples in little-endian order."""
+    """Serialize a recording's int16 samples as raw little-endian bytes, without a header."""
     return clip.astype("<i2", casting="safe").tobytes()
 
 
 def to_waveform(clip: Clip) -> NDArray[np.float32]:
-    """Return a clip's samples as values between -1 and 1."""
+    """Convert a recording's int16 samples to float32 values between -1 and 1."""
     return clip.astype(np.float32) / np.float32(FULL_SCALE)
 
 

@@ -1,8 +1,8 @@
-"""Manifests of campaign datasets.
+"""The manifest of a campaign's dataset, which lists the items that were accepted from each submission.
 
-A manifest is a dag-cbor node that lists accepted items and links to their payloads, so pinning it retains the data.
-The entries of a long campaign span several blocks; see `large_nodes`.
-A given CID yields the same rows in the same order on every machine.
+A manifest is a DAG-CBOR node. It links to each submission's *payload*, the file with all its items, so pinning the
+manifest retains the data. The entries of a long campaign span several blocks; see `large_nodes`. A given CID yields the
+same rows in the same order on every machine.
 """
 
 from collections.abc import Sequence
@@ -27,14 +27,18 @@ _FORMAT = "hydra-dataset-2"
 
 
 class ContentSource(Protocol):
-    """A source of hash-verified content, such as an `IpfsClient`."""
+    """Anything that fetches IPFS content by its CID and verifies its hash, such as an `IpfsClient`."""
 
-    def cat(self, cid: Cid, max_bytes: int = ...) -> bytes: ...
+    def cat(self, cid: Cid, max_bytes: int = ...) -> bytes:
+        """Return the contents of the file with this CID, which may have at most `max_bytes`."""
+
     def block(self, cid: Cid) -> bytes: ...
 
 
 class CheckResult(StrEnum):
-    """What people have made of a row. Listeners or the sponsor confirm it, and only the sponsor corrects it."""
+    """Whether people have reviewed a contributed row. Listeners or the sponsor confirm it; only the sponsor corrects
+    it.
+    """
 
     UNCHECKED = auto()
     CONFIRMED = auto()
@@ -42,7 +46,10 @@ class CheckResult(StrEnum):
 
 
 class Correction(NamedTuple):
-    """The `value` that the sponsor has put in a `column`, in place of the `original` that the payload still holds."""
+    """The sponsor's correction of one cell of a contributed row, such as a transcript or a label.
+
+    `value` replaces the `original` in the `column` when the dataset is read. The submitted file stays unchanged.
+    """
 
     column: str
     original: str
@@ -50,15 +57,15 @@ class Correction(NamedTuple):
 
 
 class RowCheck(NamedTuple):
-    """The checks of one row.
+    """What the human review and the automatic quality checks have found about one contributed row.
 
     Attributes:
-        item: The row's index in its submission's payload.
+        item: The row's index among the items of its submission.
         result: Whether people have confirmed or corrected the row.
         votes_for: How many listeners accepted the recording.
         votes_against: How many listeners voted to drop the recording.
-        doubt: How doubtful the validator's measures make the recording, from 0 to 1. None for any other row.
-        fault: The likeliest reason for that doubt, such as "clipping" or "none". Empty for any other row.
+        doubt: The validator's estimate, from 0 to 1, that something is wrong with the recording. None for other rows.
+        fault: The likeliest reason for that doubt, such as "clipping" or "none". Empty for other rows.
         corrections: The cells that the sponsor has replaced. Readers of the dataset get the new values.
     """
 
@@ -72,11 +79,17 @@ class RowCheck(NamedTuple):
 
 
 class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A submission's accepted item indices, in ascending order, and their score buckets.
+    """The part of a campaign's dataset that comes from one submission: which of its items were accepted.
 
-    `flagged` counts the items with a moderation flag that the sponsor has not reviewed. `submitted` counts all items
-    of the payload, accepted or not, which bounds what a reader downloads. `checks` omits the rows of which nothing is
-    known; see `row_checks`. The scores of a campaign that is still open are 0.
+    Attributes:
+        payload: The CID of the file with all submitted items.
+        contributor: The address of the account that submitted them.
+        submission: The submission's ID on chain.
+        accepted: The indices of the accepted items, in ascending order.
+        scores: The score of each accepted item, from 1 to 64. It is 0 while the campaign is still open.
+        flagged: The number of items with a moderation flag that the sponsor has not reviewed.
+        submitted: The number of all items in the payload, which bounds what a reader downloads.
+        checks: The results of the review, only for the rows that have any; see `row_checks`.
     """
 
     payload: Cid
@@ -95,15 +108,18 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
             raise MalformedManifestError(f"invalid entry of submission {self.submission}", expected=expected)
 
     def row_checks(self) -> list[RowCheck]:
-        """Return the checks of each accepted item, in the order of the dataset's rows."""
+        """Return the result of the review for each accepted item, in order. An item without one counts as unchecked."""
         known = {check.item: check for check in self.checks}
         return [known.get(index) or RowCheck(index) for index in self.accepted]
 
 
 class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The sponsor's own examples: a `payload` of `count` items.
+    """A campaign's reference set: the sponsor's own examples, against which submissions are scored.
 
-    It has a `lineage` if it was taken from a dataset, such as that of an earlier campaign.
+    Attributes:
+        payload: The CID of the file with the examples.
+        count: The number of examples.
+        lineage: Who gave the examples, if they were taken from a dataset such as that of an earlier campaign.
     """
 
     payload: Cid
@@ -112,15 +128,24 @@ class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The accepted items of a campaign. `rule` names the scoring rule that accepted the items.
+    """The description of the dataset that a campaign has collected. Its rows are the accepted items, then the
+    reference.
 
-    The rule is "" if the campaign was still open, so that only a validator's checks have accepted the items.
-
-    `groups` holds, for each group, its number and how many items the reference had, were submitted and were accepted.
-    The classes have the first numbers, and `wanted` names the groups that follow.
-    Every contributor accepted the `license` and the `consent` statement, on the deployment `network`.
-    `selection` is a digest of the campaign and of what its review changed, which withdrawals do not change.
-    In the dataset, the rows of the `reference` follow the accepted items.
+    Attributes:
+        columns: The columns of every row.
+        license: The license that every contributor accepted.
+        consent: The consent statement that every contributor accepted.
+        network: The name of the deployment on which the campaign ran.
+        selection: A digest of the campaign and of what its review changed. Withdrawals do not change it.
+        rule: The name of the scoring rule that accepted the items. It is "" if the campaign was still open, so that
+            only a validator's checks have accepted them.
+        entries: The accepted items of each submission.
+        reference: The sponsor's own examples, if the dataset includes them.
+        groups: For each class and then each wanted group: its number, and how many of its items the reference had, were
+            submitted and were accepted.
+        wanted: The names of the groups, such as dialects, of which the sponsor asked for more.
+        prompted: The columns that the sponsor supplied, such as the sentences to read.
+        languages: The languages of the data, as ISO 639 codes.
     """
 
     columns: tuple[Column, ...]
@@ -141,7 +166,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return sum(len(entry.accepted) for entry in self.entries)
 
     def download_bytes(self) -> int:
-        """Return the most bytes that the payloads may have, including their rejected items."""
+        """Return an upper bound on the bytes that reading the dataset downloads, including its rejected items."""
         counts = [max(entry.submitted, len(entry.accepted)) for entry in self.entries]
         if self.reference:
             counts.append(self.reference.count)
@@ -149,19 +174,19 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return sum(items.payload_limit(item_bytes, count) for count in counts)
 
     def origin_of(self, entry: ManifestEntry) -> RowOrigin | None:
-        """Return the origin of an entry's rows, or None if no network collected them."""
+        """Return the network and the submission from which an entry's rows came, or None if `network` is empty."""
         return RowOrigin(self.network, entry.submission, entry.flagged) if self.network else None
 
     @property
     def lineage(self) -> Lineage:
-        """The terms and origins of the accepted items and of the reference."""
+        """The dataset's licenses and consent statements, and the submission from which each of its rows came."""
         inherited = self.reference.lineage if self.reference else Lineage()
         terms = dict.fromkeys([DataTerms(self.license, self.consent), *inherited.terms])
         spans = [RowSpan(len(entry.accepted), self.origin_of(entry)) for entry in self.entries]
         return Lineage(tuple(terms), (*spans, *inherited.spans))
 
     def to_node(self) -> dict[str, Any]:
-        """Return the dag-cbor node. Raises MalformedManifestError if a reader would reject it."""
+        """Convert the manifest to a DAG-CBOR node. Raises MalformedManifestError if a reader would reject it."""
         node: dict[str, Any] = msgspec.structs.asdict(self) | {
             "format": _FORMAT,
             "columns": to_node(self.columns),
@@ -198,7 +223,11 @@ def save(client: IpfsClient, manifest: Manifest) -> Cid:
 
 
 def fetch_node(client: ContentSource, cid: Cid) -> large_nodes.LargeNode:
-    """Fetch the manifest of any dataset, without checking its fields. Raises MalformedManifestError."""
+    """Fetch the manifest of any dataset as a DAG-CBOR value, without validating its fields.
+
+    Raises:
+        MalformedManifestError: The CID names a file or a folder, or the node cannot be decoded.
+    """
     if cid.codec is not Multicodec.DAG_CBOR:
         raise MalformedManifestError(
             f"{cid} is a file or directory, not a dataset", remedy=f"make one with: hydra-node dataset create {cid}"
@@ -210,7 +239,7 @@ def fetch_node(client: ContentSource, cid: Cid) -> large_nodes.LargeNode:
 
 
 def load_entry(client: ContentSource, columns: Sequence[Column], entry: ManifestEntry) -> Sequence[items.Item]:
-    """Return the accepted items of one submission, with the sponsor's corrections.
+    """Download one submission, and return its accepted items with the sponsor's corrections applied.
 
     Raises:
         MalformedManifestError: The entry is inconsistent with its payload.
@@ -234,7 +263,11 @@ def correctable_columns(columns: Sequence[Column]) -> dict[str, Column]:
 
 
 def apply_corrections(columns: Sequence[Column], item: items.Item, corrections: Sequence[Correction]) -> items.Item:
-    """Return a well-formed item with some cells replaced. Raises InvalidDataError if a new value does not fit."""
+    """Return a valid encoded row with the sponsor's `corrections` applied to its cells.
+
+    Raises:
+        InvalidDataError: A column cannot be corrected, or a new value does not fit its column.
+    """
     changes = {each.column: each.value for each in corrections}
     if not changes:
         return item
@@ -244,7 +277,7 @@ def apply_corrections(columns: Sequence[Column], item: items.Item, corrections: 
 
 
 def load_reference(client: ContentSource, columns: Sequence[Column], payload: Cid) -> Sequence[items.Item]:
-    """Return the items of a campaign's reference. Raises MalformedSubmissionError."""
+    """Download and validate a campaign's reference set, the sponsor's own examples. Raises MalformedSubmissionError."""
     found = items.unpack(client.cat(payload, items.MAX_PAYLOAD_BYTES))
     items.check(columns, found)
     return found

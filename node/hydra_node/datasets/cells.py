@@ -42,14 +42,15 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b\u2028-\u202e\u2060-\u2069\ufef
 
 
 def accepts_new_categories(column: Column) -> bool:
-    """Return whether contributors may add categories to a column."""
+    """Return whether a campaign's contributors may use category names that the column does not list."""
     return column.kind == "category" and column.role != "label"
 
 
 def respell_group(column: Column, value: Any) -> Any:
-    """Return a group's name as its column spells it, if they differ only in case, and any other value as it is.
+    """Correct the capitalization of a contributed group name, such as a dialect, to the spelling that `column` lists.
 
-    Keyboards and spreadsheets capitalize by themselves, which would split a group and cost a wanted one its bonus.
+    Any other value is returned unchanged. Keyboards and spreadsheets capitalize by themselves, which would split a
+    group in two, and cost the contributor any bonus that the sponsor offers for that group.
     """
     if column.role != "unused" or column.kind != "category" or value is None or value in column.indices:
         return value
@@ -57,7 +58,11 @@ def respell_group(column: Column, value: Any) -> Any:
 
 
 def max_bytes(column: Column) -> int:
-    """Return the size of a column's largest cell. Raises InvalidDataError if the column does not bound it."""
+    """Return the most bytes that a contributed value in this column can take when it is encoded.
+
+    Raises:
+        InvalidDataError: The column sets no such limit, so a campaign cannot collect it.
+    """
     match column.kind, column.shape:
         case "number", _:
             return _NUMBER.size
@@ -76,7 +81,7 @@ def max_bytes(column: Column) -> int:
 
 
 def encode(column: Column, value: Any) -> bytes:
-    """Return the only cell that stands for a value. See `items.Cells` for the types.
+    """Validate one value of a contributed row, and return its canonical bytes. See `items.Cells` for the types.
 
     Raises:
         TooLongError: A text, name, conversation or recording exceeds the column's limit.
@@ -105,7 +110,11 @@ def encode(column: Column, value: Any) -> bytes:
 
 
 def parse(column: Column, cell: bytes) -> Any:
-    """Return the value of a cell, which only `encode` fully validates. Raises ValueError or struct.error."""
+    """Convert the bytes of one cell of a contributed row back to its value, without fully validating it.
+
+    Raises:
+        ValueError: The bytes do not fit the column. A number or an image may raise `struct.error` instead.
+    """
     match column.kind:
         case "number":
             return _NUMBER.unpack(cell)[0]

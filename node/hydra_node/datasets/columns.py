@@ -1,4 +1,4 @@
-"""Named, typed dataset columns."""
+"""The description of a dataset's columns: their names, the kinds of their values and their roles in training."""
 
 import math
 from collections import Counter
@@ -39,20 +39,20 @@ class ChatMessage(TypedDict):
 
 
 class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, dict=True):
-    """The description of a column.
+    """The description of one column of a dataset: its name, the type of its values and its role in training.
 
     Attributes:
-        name: Unique name.
-        kind: Type of the values. See `Row`.
+        name: The name, which is unique within the dataset.
+        kind: The type of the values. See `Row`.
         role: How training uses the column.
-        names: Names of a category's values: `i` means `names[i]`.
-        shape: Shape of an array. For images, texts and messages, the shape used where a fixed size is required:
-            `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`.
-            In a campaign it is also a limit: on an image's longer side, a recording's samples, or the bytes of a text,
-            conversation or name. A category with such a limit is open: its values are any names, not indices.
-        dtype: Element type of an array, "uint8", "int32" or "float32".
+        names: For a category, the names of its values: `i` means `names[i]`.
+        shape: The shape of an array. For images, texts and messages, the shape used where a fixed size is required:
+            `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`. In a campaign it is also a limit:
+            on an image's longer side, a recording's samples, or the bytes of a text, conversation or name. The values
+            of a category with such a limit are any names, instead of indices.
+        dtype: The element type of an array: "uint8", "int32" or "float32".
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
-        scale: The divisor that built-in models apply to numbers and arrays after subtracting `mean`.
+        scale: The divisor in that formula.
         missing: Whether the column has missing values.
     """
 
@@ -68,12 +68,12 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
     @cached_property
     def indices(self) -> dict[str, int]:
-        """The index of each of the `names`. A search in 100,000 names for each row would take minutes."""
+        """The index of each category by its name. Searching 100,000 `names` for every row would take minutes."""
         return {name: index for index, name in enumerate(self.names)}
 
     @cached_property
     def spellings(self) -> dict[str, str]:
-        """Each of the `names` by its case-folded form, unless another name differs from it only in case."""
+        """The spelling of each category's name by its case-folded form. Names that differ only in case are left out."""
         counts = Counter(name.casefold() for name in self.names)
         return {name.casefold(): name for name in self.names if counts[name.casefold()] == 1}
 
@@ -90,7 +90,7 @@ def with_role(columns: Sequence[Column], role: Role) -> list[Column]:
 
 
 def abbreviate(names: Sequence[str], limit: int = 8) -> str:
-    """Join the first `limit` names for a message, escaping control characters."""
+    """Join the first `limit` names with commas for a message, escaping control characters."""
     return ", ".join(repr(name[:80])[1:-1] for name in names[:limit]) + (", ..." if len(names) > limit else "")
 
 

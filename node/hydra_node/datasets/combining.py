@@ -22,7 +22,14 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 
 @dataclass(frozen=True)
 class _Part:
-    """A source, with its own description of each of the `columns` that training uses, and of those `kept` too."""
+    """One of the datasets that are being combined.
+
+    Attributes:
+        name: The name under which the user knows it.
+        data: Its rows.
+        columns: Its own version of each column that training uses.
+        kept: Its further columns that are stored too.
+    """
 
     name: str
     data: sharded.DatasetReader
@@ -58,15 +65,16 @@ def combine(
     *,
     keep: Sequence[str] = (),
 ) -> Cid:
-    """Store the rows of all sources as a pinned dataset, with the columns that the first one trains on.
+    """Concatenate several datasets into a new pinned one, and return its CID.
 
-    A row that several sources have counts once. Copies within one source stay, because a table may rightly have them.
+    The result has the columns that the first source trains on, with that source's mean and scale of numbers. A row that
+    several sources have counts once. Copies within one source stay, because a table may rightly have them.
 
     Args:
         ipfs: The node that stores the dataset.
         sources: The datasets, by the names under which the user knows them.
-        report: Receives what each source adds.
-        keep: Further columns to store, as texts. They have gaps for the rows of a source that lacks them.
+        report: Receives a line on what each source adds.
+        keep: Further columns to store, as texts. Their values are missing in the rows of a source that lacks them.
 
     Raises:
         InvalidDataError: A source lacks a column, or has another kind of value in it.
@@ -106,6 +114,7 @@ def combine(
 
 
 def _match(source: str, present: Sequence[Column], wanted: Sequence[Column], report: Report) -> list[Column]:
+    """Return the column of a `source` that corresponds to each `wanted` one, or raise InvalidDataError."""
     matched = []
     for column in wanted:
         found = _counterpart(column, with_role(present, column.role), is_alone=len(with_role(wanted, column.role)) == 1)

@@ -1,4 +1,4 @@
-"""Dataset exceptions."""
+"""The errors for data that cannot be read or used, and helpers that word them."""
 
 from hydra_node.errors import RefusedInputError
 from hydra_node.ipfs.errors import StorageError
@@ -12,11 +12,11 @@ SUPPORTED_TASKS = (
 
 
 class MalformedSubmissionError(StorageError, RefusedInputError):
-    """A submission payload is invalid."""
+    """The file of items that was submitted to a campaign is too large or not validly encoded."""
 
 
 class MalformedManifestError(StorageError, RefusedInputError):
-    """A dataset manifest is invalid or inconsistent with its payloads."""
+    """A dataset's manifest, the document that describes it, is invalid or contradicts the data that it links to."""
 
 
 class InvalidDataError(StorageError, RefusedInputError):
@@ -30,7 +30,7 @@ class InvalidDataError(StorageError, RefusedInputError):
 
 
 class TooLongError(InvalidDataError):
-    """A text, a name or a recording does not fit into a campaign's item."""
+    """A text, a name or a recording exceeds the length that a campaign allows for its column."""
 
 
 INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataError)
@@ -38,21 +38,21 @@ INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataErr
 
 
 class MissingSplitError(InvalidDataError):
-    """A file or folder lacks the requested split."""
+    """A file or folder does not contain the requested split, such as "train" or "test"."""
 
 
 def spell_option(option: str, *values: str) -> str:
-    """Return an option once for each value, quoted so that a remedy can be pasted into a shell."""
+    """Format a command-line option once for each value, as in "--drop a --drop b", quoted for pasting into a shell."""
     return " ".join(terminal.shell_command([option, value]) for value in values)
 
 
 def no_effect_error(option: str, lacking: str) -> InvalidDataError:
-    """Return the error for an option that needs something, such as "images", which the data is `lacking`."""
+    """Return the error for an `option` that has no effect because the data is `lacking` something, like "images"."""
     return InvalidDataError(f"{option} has no effect, because the data has no {lacking}", remedy=f"remove {option}")
 
 
 def unsupported_task_error(task: str, remedy: str) -> InvalidDataError:
-    """Return the error for data that is meant for a `task` which no job can train, such as "preference pairs"."""
+    """Return the error for data that is meant for a `task` which Hydra cannot train, such as "preference pairs"."""
     return InvalidDataError(
         f"the data looks like {task}, which Hydra does not support",
         expected=f"data for {SUPPORTED_TASKS}",

@@ -18,7 +18,11 @@ from hydra_node.datasets.errors import InvalidDataError
 
 
 def feature_shape(columns: Sequence[Column]) -> tuple[int, ...]:
-    """Return the shape of one row's features. Raises InvalidDataError if the inputs have no fixed shape."""
+    """Return the shape of the array that the built-in networks read for one row with these columns.
+
+    Raises:
+        InvalidDataError: There are no inputs, or they have no fixed size, like texts and recordings.
+    """
     if any(column.kind == "audio" for column in with_role(columns, "input")):
         raise InvalidDataError("recordings have no fixed size", remedy="train Whisper on them")
     shapes = [_shape(column) for column in with_role(columns, "input")]
@@ -32,15 +36,15 @@ def feature_shape(columns: Sequence[Column]) -> tuple[int, ...]:
 
 
 def never_missing(column: Column) -> bool:
-    """Return whether a network has no feature for a gap in this column, because training had none."""
+    """Return whether a column is a numeric input that had no missing values, so that no feature can mark one."""
     return column.kind == "number" and column.role == "input" and not column.missing
 
 
 def to_features(columns: Sequence[Column], rows: Sequence[Row]) -> NDArray[np.float32]:
-    """Encode rows with each column's mean and scale, with identical results on every machine.
+    """Encode rows as the normalized float32 input of a built-in network, with identical results on every machine.
 
     Args:
-        columns: The dataset's columns.
+        columns: The dataset's columns, with the mean and the scale by which numbers are normalized.
         rows: `n` rows.
 
     Returns:

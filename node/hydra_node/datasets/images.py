@@ -43,7 +43,11 @@ def decode(data: bytes) -> Image.Image:
 
 @contextmanager
 def open_lazily(data: bytes) -> Iterator[Image.Image]:
-    """Yield an image whose pixels are not decoded yet. Any failure to read it becomes an InvalidDataError."""
+    """Open an untrusted image file, and yield it before its pixels are decoded, such as to read its metadata.
+
+    Raises:
+        InvalidDataError: The format is unsupported, the image has too many pixels, or reading it fails in the block.
+    """
     try:
         image = Image.open(io.BytesIO(data), formats=_FORMATS)
         if image.width * image.height > MAX_PIXELS:
@@ -73,7 +77,10 @@ def to_pixels(image: Image.Image, shape: Sequence[int]) -> NDArray[np.uint8]:
 
 
 def shrink(image: Image.Image, shape: Sequence[int]) -> NDArray[np.uint8]:
-    """Return a decoded image's pixels in its own aspect ratio, with the channels of `shape` and no longer side."""
+    """Return an image's pixels, scaled down if need be so that no side exceeds the longer side of `shape`.
+
+    The aspect ratio is kept. The result is grayscale if `shape` is `(height, width)`, and otherwise RGB.
+    """
     limit = max(shape[:2])
     longest = max(*image.size, limit)
     height, width = (max(1, side * limit // longest) for side in (image.height, image.width))

@@ -21,7 +21,11 @@ _FILE_CID = re.compile(r"Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(yb|kr)ei[a-z2-7]{52}")
 
 
 def dataset_cid(source: str) -> Cid | None:
-    """Return the CID if `source` names a dataset. Raises InvalidDataError for the CID of a plain file or folder."""
+    """Parse a user's name for some data as the CID of a dataset, or return None if it is no CID, such as a path.
+
+    Raises:
+        InvalidDataError: It is the CID of a plain file or folder in IPFS.
+    """
     if _FILE_CID.fullmatch(source):
         raise InvalidDataError(
             f"{source} is a file or a folder in IPFS, and not a dataset",
@@ -34,7 +38,11 @@ def dataset_cid(source: str) -> Cid | None:
 def scan(
     ipfs: IpfsClient, source: str, options: ReadOptions, report: Report, *, publishes: bool = False
 ) -> Iterator[Table]:
-    """Like `open_table`, also for the CID of a dataset. The table no longer needs `ipfs`."""
+    """Open a file, a folder, an archive or the CID of a stored dataset as a `Table`, whose rows can then be read.
+
+    The other arguments are those of `open_table`. A stored dataset is first copied to a temporary file, so the table
+    does not need `ipfs` afterwards.
+    """
     cid = dataset_cid(source)
     if cid is None:
         with open_table(source, options, report, publishes=publishes) as table:
@@ -76,15 +84,15 @@ def create(
     report: Report,
     like: Sequence[Column] = (),
 ) -> Cid:
-    """Stream a file, folder or archive into a pinned dataset and return its CID.
+    """Import a file, a folder or an archive as a pinned dataset, and return its CID. The rows are streamed.
 
     Args:
         ipfs: The node that stores the dataset.
-        source: A path, or the CID of a dataset.
+        source: A path, or the CID of a dataset to copy.
         options: Overrides for what is otherwise inferred.
-        license_name: License of the data. With "none", a copy of a dataset keeps its license.
+        license_name: The license of the data. With "none", a copy of a dataset keeps its license.
         report: Receives progress and a description of what was read or left out.
-        like: The columns to read, if the rows will join other data. Default: inferred.
+        like: The columns to read, if the rows will join other data. By default, they are inferred.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.

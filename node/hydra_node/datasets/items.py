@@ -1,10 +1,10 @@
-"""A campaign's items. Each is one row, in an encoding that can be hashed and paid for by itself.
+"""Encode contributed rows as *items*, byte strings that a campaign can hash, score and pay for one by one.
 
 An item holds a cell for each of the campaign's columns, in their order: a little-endian uint32 length, then the bytes
-that `cells` specifies. The length 0xFFFFFFFF stands for a missing value. A submission's payload is the dag-cbor map
-`{"items": [item, ...]}`.
+that `cells` specifies. The length 0xFFFFFFFF stands for a missing value. The items of one submission are packed into a
+*payload*, the DAG-CBOR map `{"items": [item, ...]}`.
 
-A row has exactly one item. Otherwise copies could differ in ways that vanish from the dataset.
+A row has exactly one valid encoding. Otherwise a contributor could be paid for copies that differ only in their bytes.
 """
 
 import hashlib
@@ -23,7 +23,7 @@ MAX_PAYLOAD_BYTES = 256 * 1024 * 1024
 MAX_ITEM_BYTES = 2 * 1024 * 1024
 MAX_CLASSES = 100_000
 OVERHEAD_BYTES = 64
-"""The most that packing adds to an item."""
+"""The most bytes that `pack` adds for each item."""
 _LENGTH = struct.Struct("<I")
 _MISSING = 0xFFFFFFFF
 _OTHER_VALUES = 8  # of a payload: its map, key and list
@@ -41,7 +41,11 @@ Categories are given by name, and an image as uint8 pixels `(height, width)` or 
 
 
 def max_bytes(columns: Sequence[Column]) -> int:
-    """Return the size of the largest item. Raises InvalidDataError unless it is bounded by MAX_ITEM_BYTES."""
+    """Return the most bytes that an encoded row with these columns can take.
+
+    Raises:
+        InvalidDataError: A column sets no limit, or the total exceeds MAX_ITEM_BYTES.
+    """
     size = sum(_LENGTH.size + cells.max_bytes(column) for column in columns)
     if size > MAX_ITEM_BYTES:
         raise InvalidDataError(
@@ -53,7 +57,7 @@ def max_bytes(columns: Sequence[Column]) -> int:
 
 
 def payload_limit(item_bytes: int, count: int) -> int:
-    """Return the most bytes that a payload may take, if it has `count` items of at most `item_bytes` each."""
+    """Return the most bytes that a submission's file may take, if it has `count` items of at most `item_bytes` each."""
     return min(count * (item_bytes + OVERHEAD_BYTES) + 2**16, MAX_PAYLOAD_BYTES)
 
 
@@ -64,7 +68,7 @@ def is_optional(column: Column) -> bool:
 
 
 def encode(columns: Sequence[Column], values: Cells) -> Item:
-    """Return the item of a row.
+    """Validate a row, and encode it as the canonical bytes in which it is submitted to a campaign.
 
     Args:
         columns: The campaign's columns.
@@ -87,7 +91,11 @@ def encode(columns: Sequence[Column], values: Cells) -> Item:
 
 
 def decode(columns: Sequence[Column], item: Item) -> Cells:
-    """Return the values of an untrusted item. Raises InvalidDataError unless `encode` gives these very bytes."""
+    """Validate an untrusted encoded row, and return its values by column name.
+
+    Raises:
+        InvalidDataError: A value does not fit its column, or `encode` would not give these very bytes.
+    """
     values = parse(columns, item)
     if encode(columns, values) != item:
         raise InvalidDataError("the item is not in its canonical form")
@@ -95,7 +103,7 @@ def decode(columns: Sequence[Column], item: Item) -> Cells:
 
 
 def parse(columns: Sequence[Column], item: Item) -> Cells:
-    """Return the values of an item that is known to be well-formed. This is faster than `decode`."""
+    """Return the values of an encoded row that was validated earlier. This is faster than `decode`."""
     values = {}
     for column, cell in zip(columns, split(columns, item).values(), strict=True):
         try:
@@ -106,12 +114,16 @@ def parse(columns: Sequence[Column], item: Item) -> Cells:
 
 
 def join(encoded: Iterable[bytes | None]) -> Item:
-    """Return the item that consists of these cells, without checking them."""
+    """Concatenate already encoded cells into the bytes of one row, without validating them. None is a missing value."""
     return b"".join(_LENGTH.pack(_MISSING) if cell is None else _LENGTH.pack(len(cell)) + cell for cell in encoded)
 
 
 def split(columns: Sequence[Column], item: Item) -> dict[str, bytes | None]:
-    """Return an item's unchecked cells by column name. Raises InvalidDataError if their lengths do not add up."""
+    """Divide an encoded row into the bytes of its cells, by column name, without validating them.
+
+    Raises:
+        InvalidDataError: The lengths of the cells do not add up to that of the row.
+    """
     encoded: dict[str, bytes | None] = {}
     end = 0
     for column in columns:
@@ -129,7 +141,7 @@ def split(columns: Sequence[Column], item: Item) -> dict[str, bytes | None]:
 
 
 def check(columns: Sequence[Column], items: Sequence[Item]) -> None:
-    """Raise MalformedSubmissionError for the first item that is not a row with these columns."""
+    """Validate encoded rows against a campaign's columns. Raises MalformedSubmissionError for the first invalid one."""
     for index, item in enumerate(items):
         try:
             decode(columns, item)
@@ -138,26 +150,30 @@ def check(columns: Sequence[Column], items: Sequence[Item]) -> None:
 
 
 def item_hash(item: Item) -> bytes:
-    """Return an item's leaf in its submission's Merkle tree."""
+    """Return the SHA-256 hash of an encoded row, which is its leaf in the Merkle tree of its submission."""
     return hashlib.sha256(_HASH_DOMAIN + item).digest()
 
 
 def pack(items: Sequence[Item]) -> bytes:
-    """Return the payload of a submission or a reference set. Raises MalformedSubmissionError."""
+    """Serialize encoded rows as one DAG-CBOR file, the payload of a submission or of a campaign's reference set.
+
+    Raises:
+        MalformedSubmissionError: There are no items, or more than MAX_ITEMS.
+    """
     if not 1 <= len(items) <= MAX_ITEMS:
         raise MalformedSubmissionError(f"payload has {len(items)} items", expected=f"1 to {MAX_ITEMS}")
     return dag.encode({"items": list(items)})
 
 
 def unpack(data: bytes, *, max_items: int = MAX_ITEMS) -> tuple[Item, ...]:
-    """Return the items of an untrusted payload. They are not checked, so that each can be rejected by itself.
+    """Split a submission's untrusted file into its encoded rows. The rows are not validated, so each can fail alone.
 
     Args:
-        data: The payload.
-        max_items: The most items that it may hold.
+        data: The file, as `pack` writes it.
+        max_items: The most rows that it may hold.
 
     Raises:
-        MalformedSubmissionError: The payload is too large, or is not a list of byte strings.
+        MalformedSubmissionError: The file is too large, or is not a list of byte strings.
     """
     if len(data) > MAX_PAYLOAD_BYTES:
         raise MalformedSubmissionError(f"payload has {len(data)} bytes", expected=f"at most {MAX_PAYLOAD_BYTES}")

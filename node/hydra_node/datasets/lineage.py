@@ -36,25 +36,33 @@ class RowOrigin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def campaign(self) -> int:
+        """The ID of the campaign to which the row was submitted, which is the upper part of the submission's ID."""
         return self.submission >> 32
 
 
 class RowSpan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A number of consecutive rows with one origin, which is None for rows that no contributor gave."""
+    """A number of consecutive `rows` of a dataset that came from one submission, or from none if `origin` is None."""
 
     rows: Annotated[int, Meta(ge=0, lt=2**40)]
     origin: RowOrigin | None
 
 
 class Lineage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The `terms` that all apply to a dataset, and the `spans` of its rows in order. Further rows have no origin."""
+    """Where a dataset's rows came from, and under which licenses and consent statements they were given.
+
+    Attributes:
+        terms: The licenses and consent statements, all of which apply to the dataset.
+        spans: The submission of each run of rows, in order. Rows beyond the last run have no contributor.
+    """
 
     terms: tuple[DataTerms, ...] = ()
     spans: tuple[RowSpan, ...] = ()
 
     @classmethod
     def of(cls, terms: Iterable[DataTerms], origins: Iterable[RowOrigin | None]) -> Self:
-        """Return the lineage of rows that have these origins."""
+        """Build a dataset's lineage from its licenses and consent `terms` and from the submission of each row, in
+        order.
+        """
         spans = [RowSpan(sum(1 for _ in rows), origin) for origin, rows in groupby(origins)]
         return cls(tuple(dict.fromkeys(terms)), tuple(spans))
 
@@ -68,27 +76,30 @@ class Lineage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def origins(self) -> set[RowOrigin]:
+        """The submissions from which any of the dataset's rows came."""
         return {span.origin for span in self.spans if span.origin}
 
     def row_origins(self) -> Iterator[RowOrigin | None]:
-        """Yield the origin of each row, and then None without end."""
+        """Yield the submission from which each row came, or None if from no contributor. After the last, yield None
+        forever.
+        """
         for span in self.spans:
             yield from repeat(span.origin, span.rows)
         yield from repeat(None)
 
     def origin_of(self, row: int) -> RowOrigin | None:
-        """Return the origin of the row with this index."""
+        """Return the submission from which the row with this index came, or None if no contributor gave it."""
         ends = accumulate(span.rows for span in self.spans)
         return next((span.origin for span, end in zip(self.spans, ends, strict=True) if row < end), None)
 
     def count(self, origins: Container[RowOrigin]) -> int:
-        """Return how many rows have one of these origins."""
+        """Return how many of the dataset's rows came from one of these submissions."""
         return sum(span.rows for span in self.spans if span.origin in origins)
 
     def rows_outside(self, origins: Container[RowOrigin]) -> Iterator[bool]:
-        """Yield for each row whether it has none of these origins."""
+        """Yield for each row whether it came from none of these submissions, and then True forever."""
         return (origin not in origins for origin in self.row_origins())
 
     def without(self, origins: Container[RowOrigin]) -> "Lineage":
-        """Return the lineage of the `rows_outside` these origins."""
+        """Return the lineage that the dataset has once the rows from these submissions are removed."""
         return Lineage(self.terms, tuple(span for span in self.spans if span.origin not in origins))

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 
 def root(leaves: Sequence[bytes]) -> bytes:
-    """Return the 32-byte root. The root of an empty tree is the SHA-256 of the empty string."""
+    """Return the 32-byte root of the Merkle tree over `leaves`. For no leaves, it is the SHA-256 of no bytes."""
     if not leaves:
         return hashlib.sha256(b"").digest()
     if len(leaves) == 1:

@@ -1,4 +1,4 @@
-"""The shard format: a small Parquet file with one row group and one plain-encoded, compressed page per column.
+"""Encode and decode the *shards* of a dataset, small Parquet files with one compressed, plain-encoded page per column.
 
 Numbers are float64 (NaN if missing), categories int32 (-1 if missing), arrays, tokens and clips little-endian bytes,
 and messages JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
@@ -32,7 +32,11 @@ _PAGE_HEADER = re.compile(rb"\x15\x00%b%b\x2c%b\x15\x00\x15\x06\x15\x06(?:\x1c\x
 
 
 def to_cell(column: Column, value: Any) -> Any:
-    """Convert a row's value to its stored form. Raises InvalidDataError."""
+    """Convert one value of a row to the number or the bytes that a Parquet shard stores for it.
+
+    Raises:
+        InvalidDataError: An array has the wrong shape, or a category's index is out of range.
+    """
     if value is None:
         return {"number": math.nan, "category": -1}.get(column.kind)
     match column.kind:
@@ -50,7 +54,7 @@ def to_cell(column: Column, value: Any) -> Any:
 
 
 def encode(columns: Sequence[Column], cells: Sequence[Sequence[Any]]) -> bytes:
-    """Encode rows of `to_cell` values as a shard."""
+    """Return the Parquet file for one shard of a dataset. `cells` has a list of `to_cell` results for each row."""
     sink = pa.BufferOutputStream()
     pq.write_table(
         pa.table([list(values) for values in zip(*cells, strict=True)], schema=_schema(columns)),
@@ -66,7 +70,16 @@ def encode(columns: Sequence[Column], cells: Sequence[Sequence[Any]]) -> bytes:
 
 
 class ParquetShard:
-    """A decoded shard of `count` rows that occupies about `nbytes` of memory. Raises MalformedManifestError."""
+    """One untrusted Parquet shard of a dataset, decoded into memory, where it takes about `nbytes`.
+
+    Args:
+        columns: The dataset's columns.
+        data: The shard's file.
+        count: The number of rows that it must have.
+
+    Raises:
+        MalformedManifestError: The file is invalid, expands too much, or has other columns or rows.
+    """
 
     def __init__(self, columns: Sequence[Column], data: bytes, count: int) -> None:
         try:
@@ -86,7 +99,9 @@ class ParquetShard:
         self.nbytes: int = table.get_total_buffer_size() + objects * _OBJECT_BYTES
 
     def row(self, index: int) -> Row:
-        """Return a row. Raises MalformedManifestError if a value does not fit its column."""
+        """Return the row at `index` within this shard. Raises MalformedManifestError if a value does not fit its
+        column.
+        """
         try:
             return {column.name: _from_cell(column, cells[index]) for column, cells in self._columns}
         except (ValueError, RecursionError, msgspec.DecodeError) as error:

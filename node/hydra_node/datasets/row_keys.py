@@ -1,4 +1,7 @@
-"""Recognize a row in another source, although a campaign shrinks images and renumbers classes."""
+"""Hash rows so that equal rows of different datasets get equal keys.
+
+A campaign shrinks images, and each dataset numbers its classes in its own way, so the stored bytes may differ.
+"""
 
 import hashlib
 from collections.abc import Sequence
@@ -14,7 +17,10 @@ _KEY_BYTES = 12
 
 
 def row_key(columns: Sequence[Column], row: Row) -> bytes:
-    """Return a digest of a row's values in `columns`. An image counts by its pixels as a campaign keeps them."""
+    """Return a 12-byte digest of a row's values in `columns`, by which duplicates are found across datasets.
+
+    A category counts by its name, and an image by its pixels after it is shrunk to its column's shape.
+    """
     cells = [_canonical(column, row[column.name]) for column in columns]
     return hashlib.blake2b(msgspec.msgpack.encode(cells, order="sorted"), digest_size=_KEY_BYTES).digest()
 

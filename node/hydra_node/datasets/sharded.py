@@ -1,8 +1,9 @@
-"""Datasets as a dag-cbor manifest over Parquet shards, written as a stream and read lazily.
+"""Write datasets to IPFS as a stream (`write`), and read their rows lazily (`open_dataset`).
 
-The manifest links to partitions: UnixFS directories of shards, each named after the row of the partition at which it
-ends. A shard typically fits in one block, so reading a random row costs one verified block read. Large rows, such as
-clips of speech, get smaller shards, because a trainer that fetches one row must download the row's whole shard.
+A dataset is a DAG-CBOR manifest that links to *partitions*: UnixFS directories of Parquet shards, each named after the
+row of the partition at which it ends. A shard typically fits in one block, so reading a random row costs one verified
+block read. Large rows, such as clips of speech, get smaller shards, because a trainer that fetches one row must
+download the row's whole shard. `CampaignDataset` reads a campaign's accepted items through the same interface.
 """
 
 import os
@@ -43,7 +44,7 @@ MAX_TAKE_BYTES = 4 * 1024**3
 SHARD_BYTES = 240 * 1024
 PARTITION_SHARDS = 256
 MAX_NEW_CATEGORIES = 256
-"""How many of the names that contributors add to a column get a one-hot feature."""
+"""The most category names that contributors can add to a column and that still get a one-hot feature."""
 _COLUMN_BYTES = 2048
 """Wide tables get larger shards, so that per-column overhead does not dominate."""
 _FEW_ROWS = 64
@@ -70,14 +71,14 @@ class _Manifest(msgspec.Struct, tag=_FORMAT, tag_field="format", forbid_unknown_
 
 
 class DatasetReader(ABC):
-    """A lazily read, thread-safe dataset with bounded memory use. See `open_dataset`.
+    """Reads the rows of a dataset in IPFS on demand, with bounded memory. It is thread-safe. See `open_dataset`.
 
     Attributes:
-        cid: CID of the manifest.
-        declared_columns: Names, types and roles of the columns, according to the manifest.
+        cid: The CID of the dataset's manifest.
+        declared_columns: The names, types and roles of the columns, according to the manifest.
         lineage: Who gave the rows, and on what terms.
-        license_name: The licenses of those terms.
-        nbytes: Download size, as declared by the manifest.
+        license_name: The licenses of those terms, as one expression.
+        nbytes: The size of the download, as the manifest declares it.
     """
 
     def __init__(self, cid: Cid, columns: tuple[Column, ...], lineage: Lineage, nbytes: int, parts: list[int]) -> None:
@@ -90,7 +91,7 @@ class DatasetReader(ABC):
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        """The columns that describe the rows."""
+        """The names, types and roles of the dataset's columns, including any categories that contributors added."""
         return self.declared_columns
 
     @property
@@ -99,21 +100,24 @@ class DatasetReader(ABC):
         return any(column.kind == "audio" for column in with_role(self.declared_columns, "input"))
 
     def high_cardinality_columns(self) -> dict[str, int]:
-        """Return the columns with too many new categories to list, and how many of their first names to keep."""
+        """Return the columns to which contributors added more than MAX_NEW_CATEGORIES, each with how many names to
+        keep.
+        """
         limits = {column.name: len(column.names) + MAX_NEW_CATEGORIES for column in self.declared_columns}
         return {column.name: limits[column.name] for column in self.columns if len(column.names) > limits[column.name]}
 
     def used_columns(self) -> tuple[Column, ...]:
-        """Return the columns that determine a model's inputs and classes.
+        """Return the columns that training uses, which determine a model's inputs and classes.
 
-        A crowded column loses its rarest new categories, or one contributor could make a network arbitrarily wide.
+        A column to which contributors added very many categories loses the rarest of them. Otherwise one contributor
+        could make a network arbitrarily wide.
         """
         limits = self.high_cardinality_columns()
         used = [column for column in self.columns if column.role != "unused"]
         return tuple(msgspec.structs.replace(column, names=column.names[: limits.get(column.name)]) for column in used)
 
     def contributors(self) -> Iterator[str]:
-        """Yield the address that gave each row, or "" where that is unknown, and then "" without end."""
+        """Yield the address of each row's contributor, or "" if it is unknown. After the last row, yield "" forever."""
         return repeat("")
 
     def __len__(self) -> int:
@@ -123,7 +127,9 @@ class DatasetReader(ABC):
         return self._read(range(len(self)))
 
     def read(self, indices: Sequence[int] | NDArray[np.integer]) -> Iterator[Row]:
-        """Yield the rows at any number of `indices`, in the order given, a few at a time. Raises like `take`."""
+        """Yield the rows at `indices` in the order given, fetching only a few at a time. This raises the errors of
+        `take`.
+        """
         for start in range(0, len(indices), _READ_ROWS):
             yield from self.take(indices[start : start + _READ_ROWS])
 
@@ -209,9 +215,10 @@ def write(
     license_name: str,
     lineage: Lineage | None = None,
 ) -> Cid:
-    """Stream rows into a pinned dataset and return its CID, which depends only on the input and the pyarrow version.
+    """Store rows in IPFS as a pinned dataset of Parquet shards, and return its CID. The rows are streamed.
 
-    Rows that come from other datasets have a `lineage`, whose terms readers take in place of `license_name`.
+    The CID depends only on the input and on the version of pyarrow. Rows that come from other datasets have a
+    `lineage`, whose terms readers take in place of `license_name`.
 
     Raises:
         InvalidDataError: There are no rows, or a row is too large or does not fit the columns.
@@ -319,7 +326,10 @@ class _ParquetDataset(DatasetReader):
 
 
 class CampaignDataset(DatasetReader):
-    """A campaign's accepted items and its reference. Each part is verified once and spooled to a temporary file."""
+    """Reads the dataset that a campaign has collected: the accepted items, followed by the sponsor's own examples.
+
+    Each submission is downloaded and validated when it is first needed, and then kept in a temporary file.
+    """
 
     def __init__(self, content: ContentSource, cid: Cid, manifest: Manifest) -> None:
         self.manifest = manifest
@@ -335,9 +345,10 @@ class CampaignDataset(DatasetReader):
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        """The columns with the categories and gaps that contributors added. Finding them reads every item.
+        """The columns, completed with the categories and missing values that contributors added. This may read every
+        row.
 
-        The manifest does not list them, since it has a bounded size and must not reveal revoked data.
+        The manifest does not list those categories, since it has a bounded size and must not reveal withdrawn data.
         """
         extensible = [
             column.name
@@ -405,7 +416,7 @@ class CampaignDataset(DatasetReader):
 
 
 def _completed(column: Column, seen: Counter[str | None]) -> Column:
-    """Return a campaign's column as that of a dataset, given how often each name or a gap was `seen` in it.
+    """Return a campaign's column as that of a dataset, given how often each name, or None if missing, was `seen` in it.
 
     Known names keep their indices. New ones follow, the most frequent first.
     """

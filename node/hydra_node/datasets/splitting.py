@@ -48,14 +48,14 @@ Keys = NDArray[np.uint64]
 
 @dataclass(frozen=True)
 class Split:
-    """The rows of a dataset that a job may train on, and those on which the job is validated.
+    """The division of a dataset's rows into those that a job may train on and those that it holds out for validation.
 
     Attributes:
-        keys: The key of each row of the dataset.
+        keys: The hash of each row's input, which has decided its side.
         training: The indices of the training rows, in ascending order.
         validation: The indices of the held-out rows, ordered by key, so that the first ones are a random sample.
         caveat: What limits the meaning of a validation score, as a clause for the sponsor. Usually empty.
-        speakers: For speech, the number of speakers of whom no recording is trained on.
+        speakers: For speech, the number of held-out speakers, of whom no recording is trained on.
         speaker_names: For speech, the speaker of each row of the dataset, or "" where that is unknown.
     """
 
@@ -68,10 +68,10 @@ class Split:
 
 
 def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
-    """Split a dataset by the content of its rows, which are all read once.
+    """Divide a dataset into training and validation rows by a hash of each row's content. All rows are read once.
 
     Args:
-        data: The rows to split.
+        data: The rows to split. Recordings are split by speaker and by sentence where that is possible.
         share: The fraction of the rows to hold out, or None for a tenth. The actual fraction varies by chance.
 
     Raises:
@@ -88,10 +88,10 @@ def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
 
 
 def split_for_publishing(data: sharded.DatasetReader) -> Split:
-    """Split recordings so that the two parts share no speaker and no sentence. All rows are read once.
+    """Divide recordings into a training and a test split that share no speaker and no sentence. All rows are read once.
 
     The result is that of `split_dataset` wherever that meets the condition. Unlike a job, this function also holds out
-    one of only two speakers, and a part of a closed set of phrases.
+    one of only two speakers, and some of a few fixed phrases.
 
     Returns:
         A split whose `validation` rows are the test split. Some rows may be in neither part. If no such split exists,
@@ -105,12 +105,19 @@ def split_for_publishing(data: sharded.DatasetReader) -> Split:
 
 
 def is_test_sentence(sentence: str) -> bool:
-    """Return whether a sentence is among the tenth that is kept for testing. Case and punctuation do not count."""
+    """Return whether a sentence's hash puts it among the tenth that a speech campaign reserves for testing.
+
+    Case and punctuation do not count.
+    """
     return _sentence_key([sentence]) / 2**64 < DEFAULT_SHARE
 
 
 def split_by_keys(keys: Keys, share: float | None) -> Split:
-    """Hold out the rows whose keys lie in the lowest `share` of the range of keys. See `split_dataset`."""
+    """Divide rows into training and validation, given a 64-bit hash of each row as `keys`.
+
+    A row is held out if its key lies in the lowest `share` of the range, by default a tenth. If that gives far too many
+    rows or none, they are chosen by count instead, and the result has a `caveat`.
+    """
     fraction = DEFAULT_SHARE if share is None else share
     is_held_out = keys / 2**64 < fraction
     if not fraction:
@@ -137,7 +144,10 @@ def _is_crafted(is_held_out: NDArray[np.bool_], fraction: float) -> bool:
 
 
 def describe_split(split: Split, scored: int) -> list[str]:
-    """Return a line on the rows that a job neither trains on nor counts among its `scored` ones, if there are any."""
+    """Return messages for the sponsor about rows that a job neither trains on nor scores, if there are any.
+
+    `scored` is the number of held-out rows that the job scores.
+    """
     lines = []
     if unscored := len(split.validation) - scored:
         lines.append(f"to save time, {unscored:,} of the {len(split.validation):,} held-out rows are not scored")
@@ -150,7 +160,7 @@ def describe_split(split: Split, scored: int) -> list[str]:
 
 
 def array_key(*parts: ArrayLike) -> int:
-    """Return the key of an input that consists of arrays. Equal numbers give equal keys, whatever their type."""
+    """Return a 64-bit hash of some arrays, for `split_by_keys`. Equal numbers of any type give equal hashes."""
     values = [np.asarray(part, np.float64) + 0.0 for part in parts]  # adding zero turns -0.0 into 0.0
     return _hash(*(each.tobytes() for each in values))
 

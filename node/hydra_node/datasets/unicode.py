@@ -1,7 +1,7 @@
 """Text handling on which all Python releases agree, although each has another version of Unicode.
 
-All of them carry the tables of Unicode 3.2. Even `ucd_3_2_0.normalize` consults the current tables for newer
-characters, so those must be made `mask_new_characters` first.
+Validators must reach identical scores. Every release carries the tables of Unicode 3.2, but even `ucd_3_2_0.normalize`
+consults the current tables for newer characters, so `mask_new_characters` must replace those first.
 """
 
 import re
@@ -24,9 +24,10 @@ _PIECE = re.compile(r".{1,128}[^ ]{0,128}", re.DOTALL)  # it ends with a word, u
 
 
 def normalize(form: Literal["NFC", "NFKC", "NFKD"], text: str, *, portable: bool = True) -> str:
-    """Normalize an untrusted text in linear time: by Unicode 3.2 if `portable`, and otherwise by the current tables.
+    """Apply Unicode normalization to an untrusted text in linear time, by the tables of Unicode 3.2 if `portable`.
 
-    Python sorts a run of accents in quadratic time, during which no other thread runs. So it gets only short pieces.
+    Otherwise the current tables apply. Python sorts a run of accents in quadratic time, during which no other thread
+    runs, so the text is normalized in short pieces.
     """
     if text.isascii():
         return text
@@ -41,9 +42,10 @@ def mask_new_characters(text: str) -> str:
 
 
 def fold(text: str) -> str:
-    """Remove what makes equal words differ: case, accents, stylistic variants, invisible characters and spacing.
+    """Reduce a text to a form for comparison, without case, accents, stylistic variants, invisible marks or extra
+    spaces.
 
-    A text that consists of nothing else, such as a few emoji, stays as it is.
+    A text that consists of nothing else, such as a few emoji, is only normalized.
     """
     decomposed = normalize("NFKD", mask_new_characters(text)).casefold()
     unseen = [each for each in set(decomposed) if ucd_3_2_0.category(each)[0] in "CM" and each not in "\t\n\r"]

@@ -1,7 +1,17 @@
-"""A model and its data to a program that trainers run, and back. Nothing here knows of a chain or of peers.
+"""Compile a model and its data into a program that trainers can run, and turn the trained result back into a model.
 
-Start at `compiler`. Every kind of model is first reduced to a `draft`: by `huggingface`, `builtin` or `custom`, with
-the sponsor's `options` and default `hyperparameters`. `packaging` traces the draft in the shapes from `buckets`,
-`memory_plan` fits it into the trainers' memory, and `gradient_check` compares it with PyTorch. After training, `saving`
-follows the program's `recipe` to rebuild the model. `exported` has the code that runs it without Hydra.
+A *program* is a folder of traced computation graphs and initial weights. Trainers and validators run it without knowing
+any model class. Nothing in this package uses the blockchain or the network. Start at `compiler`.
+
+Before training:
+
+1. The model becomes a `draft`: a torch module, a loss, preprocessed samples and a schedule. `huggingface` drafts
+   pretrained models, `builtin` and `table_network` draft small networks, and `custom` drafts the sponsor's own module.
+   They read the sponsor's `options`, fill in default `hyperparameters`, and store the samples in `sample_order`.
+2. `buckets` chooses the shapes of the micro-batches, and `packaging` traces the draft in those shapes. `phones` adjusts
+   these choices for a job that browsers train.
+3. `memory_plan` fits the program into the trainers' memory, and `gradient_check` compares its gradient with PyTorch's.
+
+After training, `saving` rebuilds the model as the program's `recipe` describes it, and `exported` adds the code that
+runs the model without Hydra.
 """

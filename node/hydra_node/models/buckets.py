@@ -1,8 +1,9 @@
 """Choose the shapes in which a job computes its micro-batches, by simulating its trainers' local batches.
 
-A graph has a fixed shape, and padding costs as much as text. More shapes waste less, but each costs a trace, and
-every machine downloads and validates its graphs. Larger shapes are harder to fill, but each micro-batch has an
-overhead. `choose_buckets` weighs these against each other.
+A traced graph has a fixed shape, so a job traces a few shapes, called *buckets*. Each has a number of rows and a padded
+length. Padding costs as much time as text. More buckets waste less on padding, but each must be traced, and every
+machine downloads and validates its graphs. Buckets with more rows are harder to fill, but each micro-batch has a fixed
+overhead. `choose_buckets` weighs these costs against each other.
 """
 
 import math
@@ -47,11 +48,13 @@ AMPLE_TOKENS_PER_OVERHEAD = 16
 
 
 def overhead_tokens(module: nn.Module, machine_bytes: float) -> int:
-    """Estimate how many tokens take as long as the part of a micro-batch that does not depend on its size.
+    """Estimate the fixed cost of one micro-batch, as the number of tokens that take equally long to compute.
+
+    The fixed cost is that of reading and quantizing the weights and of adding up their gradients.
 
     Args:
         module: The model. Parameters that do not require grad are frozen.
-        machine_bytes: The memory of the smallest machine, which decides whether frozen weights stay quantized.
+        machine_bytes: The memory of the smallest machine, which decides whether frozen weights can stay quantized.
     """
     total = sum(each.numel() for each in module.parameters())
     frozen = sum(each.numel() for each in module.parameters() if not each.requires_grad)
@@ -62,7 +65,10 @@ def overhead_tokens(module: nn.Module, machine_bytes: float) -> int:
 
 
 def max_bucket_count(module: nn.Module) -> int:
-    """Return how many buckets a model may have. Its tracing time and its graphs grow with its number of tensors."""
+    """Return how many micro-batch shapes may be traced for a model. A model with many tensors gets fewer.
+
+    Each shape is traced separately, and the time and the size of a trace grow with the model's number of tensors.
+    """
     sizes = [each.numel() for each in module.parameters()]
     if sum(sizes) < SMALL_MODEL_PARAMETERS:
         return FEW_BUCKETS
@@ -70,12 +76,14 @@ def max_bucket_count(module: nn.Module) -> int:
 
 
 def min_bucket_saving(module: nn.Module, lengths: Counter[int], samples: float) -> float:
-    """Return the part of a trainer's time that a bucket must save, to make up for delaying the first step.
+    """Return the fraction of the training time that one more micro-batch shape must save to be worth tracing.
+
+    Each shape delays the job's first step, so a short job requires a larger saving than a long one.
 
     Args:
         module: The model.
-        lengths: The number of samples of each length; not empty.
-        samples: How many one trainer computes in the whole job.
+        lengths: The number of samples of each length, in tokens. It must not be empty.
+        samples: The number of samples that one trainer computes in the whole job.
     """
     sizes = [each.numel() for each in module.parameters()]
     if sum(sizes) < SMALL_MODEL_PARAMETERS:
@@ -87,9 +95,14 @@ def min_bucket_saving(module: nn.Module, lengths: Counter[int], samples: float) 
 
 
 def max_useful_rows(feeds: Sequence[Feed], overhead: int) -> int:
-    """Return the samples of a fixed shape beside which the `overhead` of a micro-batch, in tokens, hardly counts.
+    """Return the number of fixed-shape samples, such as photos, beyond which a larger micro-batch is no faster.
 
-    More would only push a layer's activations out of the processor's cache, and leave fewer micro-batches for threads.
+    With that many, the fixed cost of a micro-batch hardly counts. More samples would only push a layer's activations
+    out of the processor's cache, and leave fewer micro-batches to share among threads.
+
+    Args:
+        feeds: The inputs of one sample.
+        overhead: The result of `overhead_tokens`.
     """
     tokens = sum(math.prod(feed.shape) for feed in feeds) / VALUES_PER_TOKEN
     return math.ceil(AMPLE_TOKENS_PER_OVERHEAD * overhead / tokens)
@@ -98,14 +111,14 @@ def max_useful_rows(feeds: Sequence[Feed], overhead: int) -> int:
 def fixed_shape_bucket(
     feeds: Sequence[Feed], share: float, rows: int | None = None, row_limit: int = MAX_MICRO_BATCH
 ) -> Bucket:
-    """Return the only bucket of a job without sequences.
+    """Return the micro-batch shape for a job whose samples all have one shape, such as photos or the rows of a table.
 
     Args:
         feeds: The inputs of one sample.
-        share: The samples of one trainer in one optimizer step.
-        rows: The sponsor's choice. The default is a power of two that a CPU computes efficiently. A partly filled
-            micro-batch costs as much as a full one, so the share holds at least two.
-        row_limit: A further limit on the default.
+        share: The number of samples that one trainer computes in one optimizer step.
+        rows: The number of samples in a micro-batch, if the sponsor has chosen it. The default is a power of two and at
+            most half of `share`, because a partly filled micro-batch costs as much as a full one.
+        row_limit: A further upper limit on the default.
     """
     if rows is None:
         is_large = sum(math.prod(feed.shape) for feed in feeds) >= LARGE_SAMPLE_VALUES
@@ -124,21 +137,22 @@ def choose_buckets(
     max_rows: int | None = None,
     row_limit: int = MAX_MICRO_BATCH,
 ) -> list[Bucket]:
-    """Choose the buckets in which simulated local batches cost the least.
+    """Choose the micro-batch shapes (padded length and rows) in which samples of varying length train fastest.
 
-    The search is greedy: it adds the bucket that saves the most, and then chooses each earlier one again.
+    The cost of a choice is measured on simulated local batches. The search is greedy: it adds the shape that saves the
+    most, and then chooses each earlier one again.
 
     Args:
-        lengths: The number of samples of each length; not empty.
-        share: The samples of one trainer in one optimizer step, if the job has as few trainers as it allows.
+        lengths: The number of samples of each length, in tokens. It must not be empty.
+        share: The number of samples that one trainer computes in one optimizer step, with the fewest trainers.
         overhead: The result of `overhead_tokens`.
         max_buckets: The result of `max_bucket_count`.
         min_saving: The result of `min_bucket_saving`.
         max_rows: The most samples in a micro-batch. By default, its tokens are limited instead.
-        row_limit: A further limit on that default.
+        row_limit: A further limit on the samples in a micro-batch, if `max_rows` is not given.
 
     Returns:
-        The buckets in ascending order of length, of which the last holds the longest sample.
+        The shapes in ascending order of length. The last one holds the longest sample.
     """
     batches = _local_batches(lengths, share)
     candidates = _candidates(lengths, min(batches.shape[1], max_rows or row_limit), overhead, max_rows)
@@ -147,6 +161,7 @@ def choose_buckets(
     def with_best_addition(others: Sequence[Bucket]) -> tuple[list[Bucket], float]:
         taken = {bucket.length for bucket in others}
         allowed = [each for each in candidates if each.length not in taken]
+        # Every sample must fit some bucket, so the longest length is always chosen first.
         if longest not in taken:
             allowed = [each for each in allowed if each.length == longest]
         if not allowed:
@@ -170,6 +185,7 @@ def _local_batches(lengths: Counter[int], share: float) -> Indices:
 
     A third of the samples each go to equal trainers, to twice as many, and to trainers of unequal speed.
     """
+    # The seed is fixed, so that equal requests give the same program and the same CID.
     random = np.random.default_rng(0)
     share = min(max(1, share), MAX_SIMULATED_SHARE)
     rounds = math.ceil(SIMULATED_SAMPLES / (3 * share))
@@ -184,6 +200,7 @@ def _local_batches(lengths: Counter[int], share: float) -> Indices:
 
 
 def _candidates(lengths: Counter[int], largest_batch: int, overhead: int, max_rows: int | None) -> list[Bucket]:
+    """Return the shapes among which the search chooses. Lengths and rows are rounded, to keep the search small."""
     longest = max(lengths)
     max_tokens = max(MAX_TOKENS, MAX_TOKENS_PER_OVERHEAD * overhead)
     candidates = []

@@ -1,7 +1,7 @@
-"""The small built-in networks, `mlp` and `cnn`. Start at `draft`.
+"""Hydra's own small networks, `mlp` and `cnn`, which train from scratch on tables, arrays or small images.
 
-The networks for images are defined here, and the one for tables is in `tables`. `exported` repeats their layers in
-NumPy.
+Start at `draft`. The networks for images are defined here, and the one for tables is in `table_network`.
+`exported.small_model` repeats their layers in NumPy, so a change to a layer must be made there too.
 """
 
 import dataclasses
@@ -43,7 +43,11 @@ _MAX_SAMPLED_VALUES = 4_000_000
 
 
 def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
-    """Return a new network that maps images (N, *shape) to logits (N, classes). Raises InvalidRequestError."""
+    """Build an untrained `mlp` or `cnn` that maps images (N, *shape) to logits (N, classes).
+
+    Raises:
+        InvalidRequestError: A `cnn` is requested, and `shape` is not that of an image.
+    """
     if network is SmallModel.MLP:
         layers = [nn.Flatten(), nn.Linear(math.prod(shape), MLP_WIDTH), nn.ReLU(), nn.Linear(MLP_WIDTH, classes)]
     else:
@@ -76,14 +80,24 @@ def _convolutional_layers(shape: tuple[int, ...], classes: int) -> list[nn.Modul
 
 
 def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """Return each sample's loss of predicting `label` from the features `input`."""
+    """Return each sample's cross-entropy, and whether it is classified correctly, for a network on images.
+
+    The `batch` has the features under "input" and the class indices under "label".
+    """
     return classification_loss(module(batch["input"]), batch["label"])
 
 
 def draft(
     ipfs: IpfsClient, network: SmallModel, data: sharded.DatasetReader, options: TrainingOptions, note: Note
 ) -> Draft:
-    """Build a network for a dataset, and store the dataset's rows as normalized features.
+    """Prepare a job that trains a built-in network: build the network, and store the data as normalized features.
+
+    Args:
+        ipfs: The node that stores the preprocessed samples.
+        network: The kind of network.
+        data: The source dataset.
+        options: The sponsor's choices.
+        note: Receives messages for the sponsor about rows that are not used.
 
     Raises:
         InvalidRequestError: The data or the options do not suit the network, or a feature is not finite.
@@ -176,6 +190,7 @@ def _sample_training(
     stored: sharded.DatasetReader, held_out: int, seed: int
 ) -> tuple[NDArray[np.float32], NDArray[Any]]:
     """Return the features and the labels of a random sample of a table's training rows, to fit its encoding."""
+    # Held-out rows must not shape the encoding, or the validation score would be too good.
     positions = split_order(seed, len(stored)).indices(0, len(stored))[held_out:]
     limit = min(_MAX_SAMPLED_ROWS, 1 + _MAX_SAMPLED_VALUES // math.prod(stored.columns[0].shape))
     rows = stored.take(np.sort(np.random.default_rng(seed).permutation(positions)[:limit]))
@@ -183,7 +198,11 @@ def _sample_training(
 
 
 def load_network(folder: Path) -> nn.Module:
-    """Return an exported network as a module in eval mode, which reads normalized features."""
+    """Load an exported `mlp` or `cnn` as a torch module in eval mode. The module reads the result of `features_of`.
+
+    Raises:
+        HydraError: The folder holds another kind of model, or its tensors do not fit its recipe.
+    """
     recipe, tensors = read_network(folder)
     shape = feature_shape(recipe.columns)
     outputs = count_outputs(recipe)
@@ -197,7 +216,7 @@ def features_of(recipe: NetworkRecipe, rows: Sequence[Row]) -> NDArray[np.float3
     """Encode dataset rows as the normalized float32 input of the `mlp` or `cnn` that `recipe` describes.
 
     The result has the shape `(len(rows), *feature_shape(recipe.columns))`. A missing number in a column that had no
-    gaps during training is replaced by the column's mean.
+    missing values during training is replaced by the column's mean.
     """
     inputs = with_role(recipe.columns, "input")
     means = {column.name: column.mean for column in inputs if never_missing(column)}

@@ -1,4 +1,7 @@
-"""From a model and its data to a program: `draft_model`, then `compile_draft`. Both block."""
+"""Turn a model and its data into a program, the traced graphs and initial weights that trainers run.
+
+Call `draft_model` and then `compile_draft`. Both block, for up to minutes.
+"""
 
 import math
 from collections import Counter
@@ -27,15 +30,18 @@ from hydra_node.models.recipe import RECIPE_FILE, SmallModel
 def draft_model(
     ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note, *, is_default: bool = False
 ) -> Draft:
-    """Build the model, infer its task and hyperparameters, and store the preprocessed data.
+    """Build or load a model, infer its task and hyperparameters, and store the preprocessed training data.
 
     Args:
-        ipfs: Holds the data, and receives the preprocessed samples.
-        model: "mlp", "cnn", a folder or a hub name.
-        dataset: CID of the data.
+        ipfs: The node that holds the data and receives the preprocessed samples.
+        model: "mlp", "cnn", the folder of a transformers model, or its name on the Hugging Face Hub.
+        dataset: The CID of the source dataset.
         options: The sponsor's choices.
-        note: Receives progress, decisions and changes to the data.
-        is_default: Whether Hydra has chosen the model, so that the job may export a baseline in its place.
+        note: Receives messages for the sponsor about progress, decisions and changes to the data.
+        is_default: Whether Hydra has chosen the model, so that the job may export the baseline in its place.
+
+    Returns:
+        The input of `compile_draft`.
 
     Raises:
         InvalidRequestError: The model, the data and the options do not fit together.
@@ -131,6 +137,7 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
         row_limit=row_limit,
     )
     comparable_tokens = affordable_tokens(drafted)
+    # The comparison with PyTorch needs a bucket that is small enough for PyTorch's memory, so one is added for it.
     if all(bucket.rows * bucket.length > comparable_tokens for bucket in chosen):
         length = int(min(comparable_tokens, chosen[0].length - 1))
         chosen.insert(0, Bucket(length=length, rows=1, cost=length + overhead))
@@ -144,7 +151,11 @@ def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], 
 
 
 def _check_tab(program: Program, note: Note) -> None:
-    """Tell the sponsor if a job for browsers excludes phones. Raises UnsupportedModelError if no browser fits it."""
+    """Tell the sponsor if a job for browsers needs more memory than phones have.
+
+    Raises:
+        UnsupportedModelError: The job fits no browser at all.
+    """
     needed = profiler.plan_tab(program).nbytes
     if needed > profiler.PHONE_TAB_BYTES:
         note(f"a browser needs about {needed / 1e9:.2f} GB for this job, which excludes phones with little memory")

@@ -1,4 +1,4 @@
-"""The draft of a job that trains the sponsor's own module, with its own loss, on arrays or a torch dataset."""
+"""Prepare a job that trains the sponsor's own torch module, with the sponsor's loss, on arrays or a torch dataset."""
 
 import copy
 from collections.abc import Iterator, Mapping
@@ -27,6 +27,7 @@ Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
 """Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""
 
 Sample = dict[str, NDArray[Any]]
+"""The arrays of one sample, by the name of their field."""
 
 
 def draft(
@@ -39,9 +40,16 @@ def draft(
     padding: Mapping[str, int],
     license_name: str,
 ) -> Draft:
-    """Check and store the sponsor's samples, and return the draft of a job that trains a copy of `module` on them.
+    """Validate and store a sponsor's own samples, and return the draft of a job that trains a copy of `module` on them.
 
-    See `hydra_node.JobRequest` for the arguments.
+    Args:
+        ipfs: The node that stores the samples.
+        module: The model with its initial weights. It is not modified.
+        loss: Receives the module and a batch, and returns one loss for each sample.
+        data: The samples.
+        options: The sponsor's choices.
+        padding: For each field whose length varies, the integer with which it is padded.
+        license_name: The license of the data.
 
     Raises:
         InvalidRequestError: A sample is invalid, or the loss fails on it or does not return one value per sample.
@@ -60,7 +68,7 @@ def draft(
     module = copy.deepcopy(module).to("cpu", torch.float32)
 
     def stored_loss(model: nn.Module, batch: Mapping[str, Tensor]) -> Tensor | Mapping[str, Tensor]:
-        """Give the batch the form of the sponsor's samples again: feeds have names, and no booleans."""
+        """Call the sponsor's loss with the tuples and booleans of its samples. Stored samples have neither."""
         tensors = {name: batch[name] != 0 if value.dtype == np.bool_ else batch[name] for name, value in first.items()}
         return loss(model, tuple(tensors.values()) if is_tuple else tensors)
 
@@ -182,6 +190,7 @@ def _convert(feed: Feed, value: NDArray[Any], index: int) -> NDArray[Any]:
 
 
 def _two_copies(feeds: list[Feed], row: Row, length: int) -> dict[str, Tensor]:
+    """Return a batch of two copies of `row`, with its sequences padded to `length`, on which to try the loss."""
     batch = {}
     for feed in feeds:
         copies = [row[feed.name]] * 2

@@ -1,7 +1,7 @@
-"""What every kind of model is reduced to before it is traced: a module, a loss for each sample, and stored samples.
+"""`Draft`, the common form of every model before it is traced, and the losses that several kinds of model share.
 
 The sponsor tokenizes texts and decodes images once. Trainers and validators read the resulting numbers, so their
-gradients do not depend on the versions of tokenizers and image codecs, and invalid rows are found before the escrow.
+gradients do not depend on the versions of tokenizers and image codecs, and invalid rows are found before anybody pays.
 """
 
 import contextlib
@@ -35,14 +35,16 @@ IGNORE_INDEX = -100
 
 
 class FrozenEmbeddings(NamedTuple):
-    """A pretrained model's mean last hidden state for some rows, on which a free classifier can be fitted.
+    """The embeddings that a pretrained classifier computes for some rows before training, used to fit the baseline.
+
+    An embedding is the mean of the model's last hidden state over the tokens or positions of one row.
 
     Attributes:
         rows: The indices of the rows in the sponsor's dataset, of shape (N,).
         values: The embeddings, of shape (N, width).
         inverse_penalty: The `C` of the logistic regression that cross-validation on the training rows has preferred.
-        probe: The weight (classes, width) and the bias (classes,) of that regression, if it was fitted on all training
-            rows among `rows`, and numbers its classes as the dataset does.
+        probe: The weight (classes, width) and the bias (classes,) of that regression, fitted on all training rows among
+            `rows`. None if the model numbers its classes differently than the dataset may.
     """
 
     rows: Indices
@@ -53,26 +55,26 @@ class FrozenEmbeddings(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Draft:
-    """A model with its loss, the stored data that it trains on, and its schedule.
+    """Everything that is needed to compile a training job: a model, its loss, its preprocessed samples and a schedule.
 
     Attributes:
-        module: The model with its initial weights, in the mode in which it trains.
-        loss: The loss of each sample.
-        dataset: CID of the preprocessed samples.
-        feeds: The columns of `dataset` that `loss` reads.
-        schedule: The spec fields that `hyperparameters.schedule` returns.
-        defaults: The hyperparameters from which `schedule` was made.
-        provenance: The fields of the spec's `provenance`.
-        recipe: How export rebuilds the model.
-        lengths: The length of each sample in `dataset`; empty without sequences.
-        reads_padding: Whether the model hears a sample's padding by design, as Whisper does. Each sample is then a
-            micro-batch of its own, so that its own length selects its bucket, and its neighbors do not change its loss.
+        module: The model with its initial weights, in the mode (train or eval) in which it is trained.
+        loss: Computes the loss of each sample from the module and a batch.
+        dataset: The CID of the preprocessed samples.
+        feeds: The names, types and shapes of the columns of `dataset` that `loss` reads.
+        schedule: The optimizer, batch size, steps and other fields of the job's spec, from `hyperparameters.schedule`.
+        defaults: The default hyperparameters from which `schedule` was made.
+        provenance: Where the model and the data come from, as the fields of the spec's `provenance`.
+        recipe: How an export rebuilds the model from its tensors.
+        lengths: The length of each sample in `dataset`. It is empty if the samples have no sequences.
+        reads_padding: Whether the model's output depends on a sample's padding by design, as Whisper's does. Each
+            sample is then a micro-batch of its own, so that other samples cannot change its padding and its loss.
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
             constant gives all tokens the same weight, however a step is divided among trainers.
-        files: Further files that export needs, such as a config and a tokenizer, by name.
+        files: Further files that an export needs, such as a config and a tokenizer, by name.
         split: Which of the sponsor's rows are held out. Its `validation` has only the rows that the job scores.
-        embeddings: What a pretrained classifier computes for some of the sponsor's rows before it is trained.
-        other_sizes: For speech, what the job would take with each usual size of the model.
+        embeddings: For a pretrained classifier, what it computes for some of the sponsor's rows before training.
+        other_sizes: For speech, estimates of the time and memory with each usual size of Whisper.
     """
 
     module: nn.Module
@@ -94,7 +96,11 @@ class Draft:
 
 @contextlib.contextmanager
 def explain_unsupported_model(drafted: Draft) -> Iterator[None]:
-    """Refuse a transformers model by its type, and without advice to change code that the sponsor did not write."""
+    """Reword errors from running or tracing a transformers model, so that they name its architecture.
+
+    The usual remedy of such an error is to change the model's code, which a sponsor who only named a pretrained model
+    did not write. The new remedy is to choose another model. Errors of any other kind of model pass unchanged.
+    """
     if not isinstance(drafted.recipe, TransformersRecipe):
         yield
         return
@@ -117,9 +123,17 @@ def explain_unsupported_model(drafted: Draft) -> Iterator[None]:
 def store_samples(
     ipfs: IpfsClient, feeds: Sequence[Feed], samples: Iterator[Row], license_name: str
 ) -> tuple[Cid, Sequence[int]]:
-    """Store at least one sample, and return the `dataset` and the `lengths` of a draft.
+    """Store a job's preprocessed samples as a dataset in IPFS.
 
-    A sample has a number, a list or an array for each feed. Further numbers are stored, but not trained on.
+    Args:
+        ipfs: The node that stores the dataset.
+        feeds: The fields that the loss reads.
+        samples: At least one sample, with a number, a list or an array for each feed. Further fields must be numbers,
+            which are stored but not trained on.
+        license_name: The license of the data.
+
+    Returns:
+        The dataset's CID, and the length of each sample. There are no lengths if no feed is a sequence.
     """
     first = next(samples)
     columns = {name: Column(name, "number", "unused") for name in first}
@@ -127,6 +141,7 @@ def store_samples(
         if feed.is_sequence:
             columns[feed.name] = Column(feed.name, "tokens")
         else:
+            # Pixels stay bytes, which take a quarter of the space. They become floats when a batch is read.
             is_bytes = feed.dtype == "float32" and np.asarray(first[feed.name]).dtype == np.uint8
             dtype = "uint8" if is_bytes else feed.dtype
             columns[feed.name] = Column(feed.name, "array", shape=feed.shape or (1,), dtype=dtype)
@@ -149,7 +164,11 @@ def count_trainable(module: nn.Module) -> int:
 
 
 def classification_loss(logits: Tensor, labels: Tensor) -> dict[str, Tensor]:
-    """Return the `loss` (B,) in nats of `logits` (B, classes) for `labels` (B,), and which are `correct` (B,)."""
+    """Compute the per-sample cross-entropy of `logits` (B, classes) for the class indices `labels` (B,).
+
+    Returns:
+        The "loss" in nats, and "correct", which is 1 where the likeliest class is the label. Both have the shape (B,).
+    """
     return {
         "loss": functional.cross_entropy(logits, labels, reduction="none"),
         "correct": (logits.argmax(dim=1) == labels).float(),

@@ -1,7 +1,7 @@
-"""Before the escrow, compare the gradient of a packaged program with that of the sponsor's module in plain torch.
+"""Before a job is paid for, compare the gradient of its traced program with that of the original module in PyTorch.
 
-Audits prove that trainers ran the program. Only the sponsor has the module, so only this shows that the program is
-worth running. `compute.fidelity.comparison` explains the method.
+Audits prove that trainers ran the program, but not that the program computes what the sponsor meant. Only the sponsor
+has the original module, so only the sponsor can check that. `compute.fidelity.comparison` explains the method.
 """
 
 import math
@@ -45,14 +45,14 @@ VECTORS = 6  # copies of the trainable weights that a comparison holds
 
 
 class GradientCheck(NamedTuple):
-    """What the comparison found in a job that it accepts.
+    """The result of a successful comparison between a job's first gradient and the one that PyTorch computes.
 
     Attributes:
-        distance: How far the exact gradient at the initial weights is from torch's, relative to the latter's L2 norm.
+        distance: The L2 distance between the two gradients at the initial weights, relative to the norm of PyTorch's.
         samples: The size of the compared batch.
-        micro_batches: The number of micro-batches into which trainers cut it.
-        frozen_batch_norms: The number of batch normalization layers, whose statistics do not train.
-        reads_padding: Whether the model's results depend on how far a sample is padded, in torch too.
+        micro_batches: The number of micro-batches into which trainers divide that batch.
+        frozen_batch_norms: The number of batch normalization layers. Training does not update their statistics.
+        reads_padding: Whether the model's results depend on how far a sample is padded, in PyTorch too.
     """
 
     distance: float
@@ -62,7 +62,7 @@ class GradientCheck(NamedTuple):
     reads_padding: bool
 
     def warnings(self) -> list[Notice]:
-        """Return what the sponsor should know before paying."""
+        """Return warnings for the sponsor if rounding changes the gradient a lot, or if padding changes the outputs."""
         found = []
         if self.distance > LARGE_DISTANCE:
             text = (
@@ -80,7 +80,15 @@ class GradientCheck(NamedTuple):
 
 
 def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> GradientCheck:
-    """Compare a program with the draft that it was traced from, on one batch of its training split.
+    """Check that a traced program computes the same gradient as the PyTorch module from which it was traced.
+
+    The check uses one batch of training samples. It also requires that dividing the batch into micro-batches, as
+    trainers will, does not change the result.
+
+    Args:
+        drafted: The original module and loss.
+        program: The program that was traced from them.
+        train: The training samples.
 
     Raises:
         UnsupportedModelError: Trainers would compute another function, or batch normalization is untrained.
@@ -117,9 +125,10 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
 
 
 def affordable_tokens(drafted: Draft) -> float:
-    """Return the most tokens in a micro-batch that is compared. A program needs a bucket that is no larger.
+    """Return the most tokens that a micro-batch may have when its gradient is compared with PyTorch's.
 
-    torch keeps all activations, so a long text on a large model would take it far more memory than any trainer needs.
+    PyTorch keeps all activations, so a long text on a large model would take far more memory than any trainer needs. A
+    program must therefore have at least one micro-batch shape within this limit.
     """
     if isinstance(drafted.recipe, ModuleRecipe):
         return math.inf  # its labels may refer to positions, so its samples cannot be cut
@@ -250,7 +259,11 @@ def _exact_gradient(program: Program, samples: Samples, train: SampleSource) -> 
 
 
 def _check_splitting(comparison: Comparison, drafted: Draft, program: Program, samples: Samples) -> bool:
-    """Require that micro-batches add up to the whole batch, and return `GradientCheck.reads_padding`."""
+    """Require that the gradients of the micro-batches add up to that of the whole batch.
+
+    Returns:
+        Whether they do so only if all are padded equally, which is tolerated in a pretrained model.
+    """
     micro_batches = list(program.micro_batches(samples))
     length = 0 if samples.lengths is None else int(samples.lengths.max())
     weights = np.full(len(samples), 1 / (len(samples) * drafted.targets_per_sample), np.float32)

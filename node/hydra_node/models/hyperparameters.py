@@ -1,4 +1,7 @@
-"""The batch size, number of steps and learning rate with which one machine trains, unless the sponsor sets them."""
+"""Default batch sizes, numbers of steps and learning rates for each kind of job, as one machine would train it.
+
+The functions `*_defaults` return a `Defaults`, and `schedule` combines it with the sponsor's options.
+"""
 
 import math
 from collections.abc import Mapping
@@ -27,14 +30,20 @@ Spec = TypeVar("Spec", bound=EngineSpec)
 
 @dataclass(frozen=True, slots=True)
 class Defaults:
-    """Hyperparameters for a kind of job.
+    """The default hyperparameters of one kind of job, from which `schedule` derives those of a particular job.
 
-    `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
-    applies up to MIN_STEPS and then falls with the square root of the number of steps. A batch below `short_job_batch`
-    is too noisy for that limit, and lowers it in proportion. `sample_grad_norm` is the typical L2 norm of one sample's
-    gradient, where that is known. If there is a `max_lr`, a large batch raises the rate up to that. `optimizer` has
-    the optimizer's name and any settings that differ from its usual ones.
-    One machine's batch grows with the data up to `max_batch`; only a crowd's planner goes beyond that.
+    Attributes:
+        epochs: The number of passes over the data. A small dataset gets more.
+        batch: The smallest default number of samples in an optimizer step.
+        lr: The peak learning rate at `batch`. It grows with the square root of the batch size.
+        max_validation: The most held-out rows that are scored.
+        short_job_lr: A lower limit on the learning rate. It applies up to MIN_STEPS, and then falls with the square
+            root of the number of steps.
+        short_job_batch: A smaller batch is too noisy for `short_job_lr`, and lowers that limit in proportion.
+        sample_grad_norm: The typical L2 norm of one sample's gradient, if known. It sets the limit for clipping.
+        max_lr: The most to which a large batch raises `lr`, or 0 for no limit.
+        max_batch: The size up to which the batch grows with the data. Only a plan for many trainers exceeds it.
+        optimizer: The optimizer's name, and any settings that differ from its usual ones.
     """
 
     epochs: float
@@ -50,10 +59,11 @@ class Defaults:
 
 
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
+"""The defaults for a small network with random initial weights."""
 
 
 def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
-    """Return the defaults for a pretrained model with hidden size `width`."""
+    """Return the default hyperparameters for fine-tuning a pretrained transformers model with hidden size `width`."""
     if task.generates:
         return _generation_defaults(task, options, width)
     if options.lora and task is not Task.IMAGE_CLASSIFICATION:
@@ -73,7 +83,7 @@ def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> De
     if options.lora and options.lora <= muon.MAX_RANK:
         lr = min(3e-3, 1.15 / width)
         usual = Defaults(5, 16, lr, 200, max_lr=2 * lr, max_batch=32, optimizer=MUON)
-        return replace(usual, short_job_lr=2.4 * lr, short_job_batch=32)  # a crowd takes few steps; see decision 0220
+        return replace(usual, short_job_lr=2.4 * lr, short_job_batch=32)  # many trainers take few steps
     lr = min(2e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width)
     return Defaults(5, 16, lr, 200, max_lr=lr, max_batch=32)
 
@@ -86,12 +96,12 @@ def _text_adapter_defaults(width: int) -> Defaults:
 
 
 def pretraining_defaults(width: int) -> Defaults:
-    """Return the defaults for a transformers model with hidden size `width` that starts from random weights."""
+    """Return the default hyperparameters for training a transformers model of hidden size `width` from scratch."""
     return Defaults(3, 32, min(2e-3, 0.25 / width), 500)
 
 
 def mlp_defaults(features: int) -> Defaults:
-    """Return the defaults for the built-in MLP on images, given the number of its inputs."""
+    """Return the default hyperparameters of the built-in MLP on images with that many input `features`."""
     # AdamW moves a weight by about the learning rate in each step, and the initial weights are of the order of
     # 1 / sqrt(features). At the usual rate, a short job on small images would leave them almost as they were.
     short_job_lr = min(0.03, 0.1 / math.sqrt(features))
@@ -99,7 +109,7 @@ def mlp_defaults(features: int) -> Defaults:
 
 
 def table_defaults(rows: int) -> Defaults:
-    """Return the defaults for the built-in MLP on a table with that many `rows`."""
+    """Return the default hyperparameters of the built-in MLP on a table with that many `rows`."""
     # Each step of a paid job waits for the network. So the batch grows with the table, and the usual 20 epochs give
     # way to keep a job between about 100 and 1,000 steps.
     min_batch = 128
@@ -112,12 +122,12 @@ def table_defaults(rows: int) -> Defaults:
 
 
 def scored_rows(options: TrainingOptions, defaults: Defaults) -> int | None:
-    """Return the most held-out rows on which a job is scored, or None if the sponsor has chosen their share."""
+    """Return the most held-out rows that a job scores, or None (all) if the sponsor has set `validation_split`."""
     return defaults.max_validation if options.validation_split is None else None
 
 
 def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
-    """Return how many of `rows` training rows a job reads; fewer than all if it is shorter than one epoch."""
+    """Return how many of its training `rows` a job will read. A job shorter than one epoch reads fewer than all."""
     if options.steps:
         return min(rows, options.steps * (options.batch or _default_batch(options, defaults)))
     return min(rows, math.ceil(rows * (options.epochs or 1)))
@@ -126,18 +136,18 @@ def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
 def schedule(
     options: TrainingOptions, defaults: Defaults, samples: int, validation: int, parameters: int
 ) -> dict[str, Any]:
-    """Return the fields of an `EngineSpec` that schedule a job.
+    """Choose a job's batch size, number of steps and optimizer settings, and return them as fields of an `EngineSpec`.
 
     Args:
         options: The sponsor's choices.
         defaults: Values for what the sponsor left open.
-        samples: Size of the job's dataset.
-        validation: How many of them are held out.
-        parameters: Number of trainable parameters.
+        samples: The number of samples in the job's dataset, including the held-out ones.
+        validation: The number of held-out samples.
+        parameters: The number of trainable parameters, which determines the traffic of a step.
     """
     train = samples - validation
     batch = options.batch or min(_default_batch(options, defaults), train)
-    # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
+    # Small datasets get more epochs, since a new output layer or adapter needs some dozens of steps.
     default_epochs = max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
     total = train * (options.epochs or default_epochs)
     if not options.batch and not options.steps:
@@ -159,7 +169,11 @@ def schedule(
 
 
 def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, steps: int) -> dict[str, Any]:
-    """Return the fields of an `EngineSpec` for so many `steps` of `batch` samples, with the learning rate for those."""
+    """Return the optimizer settings and the gradient clipping for a job of `steps` steps of `batch` samples each.
+
+    The result has fields of an `EngineSpec`, including `global_batch` and `steps`. Unless the sponsor has set the
+    learning rate, it is scaled to the batch size and the job's length as `Defaults` describes.
+    """
     lr_for_batch = defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch)
     if defaults.max_lr:
         lr_for_batch = min(lr_for_batch, max(defaults.lr, defaults.max_lr))
@@ -167,8 +181,9 @@ def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, s
     lr_for_steps *= min(1, batch / defaults.short_job_batch)
     lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
     warmup = min(steps // 10, 500)
-    # A leader can leave out all others, and then only this limit bounds its lie. Far above the norm of an honest
-    # batch's gradient, it lets one lie outweigh many steps. Below that norm, it slows a short job.
+    # The trainer that leads a step can leave out all others, and then only clipping bounds a false gradient. A limit
+    # far above the norm of an honest gradient lets one false step outweigh many true ones. A limit below that norm
+    # slows a short job.
     max_grad_norm = min(1.0, defaults.sample_grad_norm / math.sqrt(batch))
     return {
         "optimizer": {"lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup, **defaults.optimizer},
@@ -179,7 +194,9 @@ def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, s
 
 
 def apply_overrides(spec: Spec, overrides: Mapping[str, Any]) -> Spec:
-    """Return a spec with some fields replaced. Those of `optimizer` are replaced one by one.
+    """Return a copy of a job's spec with the fields that the sponsor sets directly, such as `codec`.
+
+    The settings within `optimizer` are replaced one by one, so the sponsor can change one and keep the others.
 
     Raises:
         InvalidRequestError: A field is not OVERRIDABLE.
@@ -190,6 +207,7 @@ def apply_overrides(spec: Spec, overrides: Mapping[str, Any]) -> Spec:
     for name, value in overrides.items():
         planned = fields[name]
         if name == "optimizer" and isinstance(value, Mapping) and value.get("name") == "sgd":
+            # SGD would refuse the planned optimizer's other settings, such as its betas.
             planned = {key: planned[key] for key in ("lr", "weight_decay", "schedule", "warmup")}
         if isinstance(planned, dict) and isinstance(value, Mapping):
             fields[name] = planned | dict(value)

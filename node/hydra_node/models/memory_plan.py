@@ -1,9 +1,10 @@
 """Choose the fastest way to run a program within the memory of the smallest machine that should train it.
 
-Two things save memory. Both cost time, and neither changes a bit of a result:
+Two measures save memory. Both cost time, and neither changes a bit of a result:
 
-1. Not caching the quantized form of frozen weights costs time in every micro-batch.
-2. Recomputing activations costs up to one more forward pass, in those buckets that need it.
+1. Frozen weights can be quantized again for each micro-batch, instead of being cached in their quantized form.
+2. Activations can be recomputed in the backward pass (Chen et al. 2016, arXiv 1604.06174), for up to one more forward
+   pass. This is decided separately for each *bucket*, which is one of the traced shapes of a micro-batch.
 """
 
 import math
@@ -26,12 +27,12 @@ JOB_SHARE = MEMORY_SHARE * USABLE_SHARE
 
 @dataclass(frozen=True)
 class Budget:
-    """What a program has to fit in.
+    """The memory within which a job's program must run, in bytes.
 
     Attributes:
         machine_bytes: The nominal memory of the smallest machine, of which a job may use JOB_SHARE.
-        batch_bytes: What the samples of one step take of that.
-        ceiling_bytes: The most `machine_bytes` that the network allows.
+        batch_bytes: The memory that the samples of one step take.
+        ceiling_bytes: The largest `machine_bytes` that the network allows. It only affects the advice in an error.
     """
 
     machine_bytes: float = math.inf
@@ -40,13 +41,13 @@ class Budget:
 
 
 class MemoryPlan(NamedTuple):
-    """One way to store and run a program.
+    """One way to store and run a job's program, with the memory that it takes.
 
     Attributes:
-        graphs: The graphs of each bucket.
-        recomputed: The buckets whose gradient graphs recompute their activations.
-        encodings: How each frozen tensor is stored.
-        cache_weights: As in the manifest.
+        graphs: The graphs to run, by the padded length of their micro-batches.
+        recomputed: The lengths whose gradient graphs recompute their activations instead of keeping them.
+        encodings: The number format in which each frozen tensor is stored, by name.
+        cache_weights: Whether trainers keep the quantized form of the frozen weights between micro-batches.
         nbytes: The memory of the frozen tensors, the graphs and their executor.
     """
 
@@ -57,7 +58,7 @@ class MemoryPlan(NamedTuple):
     nbytes: int
 
     def slowdowns(self, *, has_frozen_weights: bool) -> list[str]:
-        """Return what trainers do that saves memory and costs time, as phrases for the sponsor."""
+        """Return a phrase for each way in which this plan trades time for memory, like "recompute activations"."""
         phrases = []
         if has_frozen_weights and not self.cache_weights:
             phrases.append("convert the frozen weights again for each micro-batch")

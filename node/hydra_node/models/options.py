@@ -1,4 +1,4 @@
-"""What a sponsor may choose about a job, and the defaults for the rest."""
+"""The options with which a sponsor controls training, and checks of a dataset's label that all models share."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -16,16 +16,16 @@ from hydra_node.system.options import COMMON, Options
 DEFAULT_MEMORY = 8.0  # GB, as in most laptops
 DEFAULT_TRAINERS = 2
 OVERRIDABLE = ("optimizer", "codec", "shares", "max_grad_norm", "clip", "min_link_speed", "seats")
-"""The spec fields that have no option of their own, which a sponsor may set directly."""
+"""The fields of a job's spec that have no option of their own, and that a sponsor may therefore set directly."""
 ANOTHER_MODEL = "choose another --model; docs/reference/models.md lists the architectures that work"
-"""The only remedy for a sponsor who did not write the model."""
+"""The remedy in errors about a pretrained model that Hydra cannot train."""
 
 Note = Callable[[str], None]
-"""Receives one line for the sponsor about a decision or a change to the data."""
+"""A callback that receives one line for the sponsor, about a decision or a change to the data."""
 
 
 class InvalidRequestError(HydraError):
-    """The model, the data and the options do not fit together."""
+    """A training job cannot be planned, because its model, its data and its options do not fit together."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,7 +47,7 @@ class TrainingOptions(Options):
     lora: Annotated[int | None, Meta(ge=0, le=MAX_LORA_RANK), COMMON] = None
     """Rank of the LoRA adapters; 0 trains all weights."""
     head_only: bool = False
-    """Freeze everything but the model's head."""
+    """Freeze everything but the classification head."""
     max_length: Annotated[int | None, Meta(ge=4)] = None
     """Maximum tokens per sample."""
     target_language: str | None = None
@@ -73,17 +73,23 @@ class TrainingOptions(Options):
 
     @property
     def planned_trainers(self) -> int:
-        """The number of trainers among which a step is assumed to be shared: `min_trainers`, or else two."""
+        """The number of trainers among which the plan assumes each step to be divided: `min_trainers`, or else two."""
         return self.min_trainers or DEFAULT_TRAINERS
 
     def reject_overridden(self, overrides: Mapping[str, Any]) -> None:
-        """Raise InvalidRequestError if spec fields that the sponsor sets directly would undo one of these options."""
+        """Raise InvalidRequestError if `lr` is set, and the sponsor's `overrides` of the spec set another learning
+        rate.
+        """
         optimizer = overrides.get("optimizer")
         if self.lr and isinstance(optimizer, Mapping) and optimizer.get("lr", self.lr) != self.lr:
             raise InvalidRequestError("both --lr and the spec's optimizer.lr are given", remedy="remove one of them")
 
     def for_reading(self, given: ReadOptions) -> ReadOptions:
-        """Return how to read the job's data: a task that the sponsor names settles what kind of label it has."""
+        """Return the options for reading the job's data: `given`, with the kind of label that `task` implies.
+
+        Raises:
+            InvalidRequestError: The task generates text, but `given` names a label.
+        """
         if self.task and self.task.generates and (given.label or given.label_kind):
             raise InvalidRequestError(
                 f"--task {self.task} uses no label", remedy="name the columns with --prompt and --completion instead"
@@ -94,7 +100,7 @@ class TrainingOptions(Options):
 
 
 def label_column(columns: Sequence[Column], kind: LabelKind) -> Column:
-    """Return the label column. Raises InvalidRequestError unless there is one of this kind."""
+    """Return a dataset's label column. Raises InvalidRequestError if there is none, or if it is not of this `kind`."""
     labels = with_role(columns, "label")
     if not labels:
         raise InvalidRequestError(
@@ -122,7 +128,7 @@ def class_names(columns: Sequence[Column]) -> tuple[str, ...]:
 
 
 def check_overrides(overrides: Mapping[str, Any]) -> None:
-    """Raise InvalidRequestError unless all fields are OVERRIDABLE."""
+    """Raise InvalidRequestError if a sponsor's `overrides` name a field of the job's spec that is not OVERRIDABLE."""
     for name in overrides:
         if name not in OVERRIDABLE:
             raise InvalidRequestError(

@@ -1,4 +1,4 @@
-"""Turn a module and its loss into a program: the folder of graphs and weights that trainers run."""
+"""Trace a torch module and its loss into a program, the folder of graphs and weights that trainers run."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -19,7 +19,15 @@ from hydra_node.models.memory_plan import Budget, MemoryPlan, candidate_plans, f
 
 
 class TracedProgram(NamedTuple):
-    """A program that has not been written yet. The fields are the arguments of `write_program`."""
+    """A traced model that is still in memory. Choose a `fastest_plan` for it, and then `write` it to a folder.
+
+    Attributes:
+        feeds: The dataset columns that the graphs read.
+        buckets: The shapes of the micro-batches.
+        graphs: The graphs for the gradient and for evaluation, by the padded length of their micro-batches.
+        trainable: The initial values of the trainable parameters, by name.
+        frozen: The frozen weights and the graphs' constants, by name.
+    """
 
     feeds: Sequence[Feed]
     buckets: Sequence[Bucket]
@@ -28,14 +36,21 @@ class TracedProgram(NamedTuple):
     frozen: Mapping[str, Frozen]
 
     def fastest_plan(self, budget: Budget) -> MemoryPlan:
-        """Return the fastest plan that fits a budget. Raises InvalidRequestError if there is none."""
+        """Return the fastest way to run the program in a memory `budget`, or raise InvalidRequestError."""
         parameters = sum(tensor.size for tensor in self.trainable.values())
         return first_fitting_plan(candidate_plans(self.graphs, self.frozen), parameters, budget)
 
     def write(
         self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0, lengths: Sequence[int] = ()
     ) -> Counts:
-        """Write the program into an existing folder, and return the sizes that the job's spec must state."""
+        """Write the program's files into an existing folder, and return the sizes that the job's spec must state.
+
+        Args:
+            folder: The destination.
+            plan: The result of `fastest_plan`.
+            targets_per_sample: The constant by which each sample's loss is divided; see `Draft`.
+            lengths: The length of each of the job's samples, if they have sequences.
+        """
         return write_program(
             folder,
             feeds=self.feeds,
@@ -51,7 +66,9 @@ class TracedProgram(NamedTuple):
 
 
 def trace(module: nn.Module, loss: tracing.Loss, feeds: Sequence[Feed], buckets: Sequence[Bucket]) -> TracedProgram:
-    """Trace a module's gradient, in its current mode, and its evaluation, in eval mode, for each bucket.
+    """Record the computation graphs of a module's gradient and of its evaluation, for each shape of micro-batch.
+
+    The gradient is traced in the module's current mode, and the evaluation in eval mode.
 
     Args:
         module: The model with its initial weights. Parameters that do not require grad stay frozen.
@@ -90,6 +107,6 @@ def _trace_bucket(module: nn.Module, loss: tracing.Loss, batch: tracing.Batch) -
 
 
 def _placeholder_batch(feeds: Sequence[Feed], rows: int, length: int) -> dict[str, Tensor]:
-    """Tracing reads only shapes and types."""
+    """Return a batch of zeros. Tracing reads only the shapes and the types of its inputs."""
     types = {"int32": torch.int64, "float32": torch.float32}
     return {feed.name: torch.zeros((rows, *feed.sample_shape(length)), dtype=types[feed.dtype]) for feed in feeds}

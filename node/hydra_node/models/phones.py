@@ -1,7 +1,8 @@
-"""What a job needs if the phones behind a gateway are to shorten its steps.
+"""Defaults and time estimates for jobs that are partly computed in browsers, on phones or on laptops.
 
-A phone downloads the trainable weights in every step, and uploads a gradient of the same size for every micro-batch.
-The gateway does not wait for it. So a job needs few such weights, and steps that outlast one round trip.
+Browsers work for a *gateway*, a trainer that hands micro-batches out to them and does not wait for late results. A
+browser downloads the trainable weights in every step, and uploads a gradient of the same size for every micro-batch. So
+a job needs few trainable weights, and steps that outlast one such round trip.
 """
 
 import math
@@ -18,22 +19,25 @@ LORA_RANK = 4  # at which a phone uploads about as fast as it computes
 OVERHEAD_TOKENS = 64  # charged for each micro-batch, so that few are small
 
 
-# The laptops that a group lends to a speech job. Decision 0224 has the measurements.
+# Measured figures for the laptops that a group lends to a speech job.
 LAPTOPS = 4
 LAPTOP_SPEED = 0.8  # of a tab with four threads, against one core of the sponsor's machine
 SHARED_LINK_SPEED = 100e6 / 8  # bytes per second, which reach the gateway from all tabs together
 
 
 def max_rows(share: float) -> int:
-    """Return the most samples in a micro-batch, given one trainer's `share` of an optimizer step."""
+    """Return the most samples in a micro-batch of a job for browsers, so that a step has enough to hand out.
+
+    `share` is the number of samples that one trainer computes in an optimizer step.
+    """
     return max(1, int(share / MIN_MICRO_BATCHES))
 
 
 def speed_with_tabs(spec: TrainingSpec, samples_per_s: float, tabs: int) -> float:
-    """Estimate the samples per second of a gateway with so many laptops' `tabs`, given the speed of one core.
+    """Estimate how many clips per second a speech job trains on if that many browser `tabs` on laptops help.
 
-    A tab uploads a whole gradient for each clip, so with short clips the network limits the tabs before their
-    processors do. The gateway computes on one core beside them.
+    `samples_per_s` is the speed of one core, on which the gateway that serves the tabs computes too. A tab uploads a
+    whole gradient for each clip, so with short clips the Wi-Fi limits the tabs before their processors do.
     """
     return samples_per_s + min(tabs * LAPTOP_SPEED * samples_per_s, SHARED_LINK_SPEED / (4 * spec.parameters))
 

@@ -1,6 +1,7 @@
-"""The sponsor's note on how to turn a job's tensors back into a model.
+"""The *recipe* of a job, which says how to turn its tensors back into a model, and the tasks that models can learn.
 
-It is stored with the program, where only export and evaluation read it. Trainers and validators know no model class.
+The recipe is stored with the job's program, where only export and evaluation read it. Trainers and validators know no
+model class. This module imports no torch, so that commands can use its names without delay.
 """
 
 from enum import StrEnum
@@ -15,7 +16,7 @@ RECIPE_FILE = "recipe.json"
 WEIGHTS_FILE = "model.safetensors"
 TEMPLATE_FILE = "chat_template.jinja"
 ORIGINAL_TEMPLATE_FILE = "chat_template.original.txt"
-"""Holds a stranger's template. No library reads a file of this name."""
+"""Where an export puts an untrusted sponsor's chat template. No library reads a file of this name, so it never runs."""
 VOCABULARIES = (
     *("tokenizer.json", "added_tokens.json", "vocab.json", "vocab.txt", "merges.txt"),
     *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece.model", "sentencepiece.bpe.model"),
@@ -23,21 +24,21 @@ VOCABULARIES = (
 )
 SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
 EXPORTED_FILES = ("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS, TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE)
-"""All that a rebuilt transformers model can consist of."""
+"""The only file names that are copied from a rebuilt transformers model into an export."""
 
 RECIPE_KEY = "hydra"
-"""The entry of the weights' metadata that holds their recipe."""
+"""The key under which an exported `mlp` or `cnn` has its recipe, in the metadata of its safetensors file."""
 MAX_LORA_RANK = 1024
 MAX_TRAINED_TOKENS = 64
 _ONE_CLASS = "single_label_classification"
 
 
 class TaskTraits(NamedTuple):
-    """What is known about a task without importing torch.
+    """The fixed properties of a training task, such as its preprocessor and its class of model in transformers.
 
     Attributes:
-        preprocessor: The task's class in the package `tasks`, as "module:Class".
-        label_kind: The kind of its label column; None if it generates text.
+        preprocessor: The task's class in the package `huggingface.tasks`, as "module:Class".
+        label_kind: The kind of its label column, or None if the task generates text.
         model_kind: Selects the model class from `transformers.MODEL_FOR_<model_kind>_MAPPING`.
         pipeline: The task's name in `transformers.pipeline`.
         problem_type: The config's setting from which transformers chooses a loss and an activation.
@@ -57,7 +58,7 @@ class TaskTraits(NamedTuple):
 
 
 class Task(StrEnum):
-    """What a transformers model learns: a value of `--task`, with its `traits`."""
+    """The tasks for which a transformers model can be trained. Each is a value of `--task`, and has `traits`."""
 
     CAUSAL_LM = "causal-lm", TaskTraits("language_modeling:LanguageModeling", None, "CAUSAL_LM", "text-generation")
     TEXT_CLASSIFICATION = (
@@ -89,19 +90,19 @@ class Task(StrEnum):
 
     @property
     def generates(self) -> bool:
-        """Whether the model writes text, and so needs no new head."""
+        """Whether the task's output is text, as in language modeling and transcription, instead of a class."""
         return self.traits.label_kind is None
 
 
 class SmallModel(StrEnum):
-    """The small networks that `job create` builds without a transformers config."""
+    """Hydra's built-in networks, trained from scratch: a multilayer perceptron and a convolutional network."""
 
     MLP = "mlp"
     CNN = "cnn"
 
 
 AUTO_MODEL = "auto"
-"""The `--model` of a job that leaves the choice to its data."""
+"""The value of `--model` with which Hydra chooses a model that suits the data."""
 TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PHOTO_MODEL = "facebook/dinov2-small"
@@ -125,7 +126,10 @@ class ModelSize(NamedTuple):
 
 
 class PromptFormat(StrEnum):
-    """What a language model has seen between a prompt and its response: nothing, a newline, or its chat template."""
+    """How a language model was trained to see a prompt and its response joined.
+
+    PLAIN means running text without prompts, LINE a newline between the two, and CHAT the model's chat template.
+    """
 
     PLAIN = "plain"
     LINE = "line"
@@ -133,10 +137,15 @@ class PromptFormat(StrEnum):
 
 
 class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
-    """A transformers model, whose config and tokenizer or image processor are next to the recipe.
+    """How to rebuild a transformers model from a job's tensors. Its config and its tokenizer are separate files.
 
-    `trained_tokens` are the IDs whose rows of the output layer are trained along with LoRA adapters.
-    `columns` are those of the source data, and `prompt_format` says how a language model has read them.
+    Attributes:
+        task: What the model learns.
+        lora: The rank of the LoRA adapters, or 0 if there are none.
+        head_only: Whether only the classification head is trained.
+        trained_tokens: The IDs of the special tokens whose rows of the output layer are trained along with LoRA.
+        columns: The columns of the source data.
+        prompt_format: How a language model's prompts were joined with their responses.
     """
 
     task: Task
@@ -159,10 +168,10 @@ _LayerSize = Annotated[int, msgspec.Meta(ge=1, le=1 << 24)]
 
 
 class TableLayout(msgspec.Struct, frozen=True):
-    """What the network for a table consists of.
+    """The sizes from which the built-in MLP for a table can be rebuilt.
 
     Attributes:
-        bins: The number of piecewise-linear bins in its encoding, over all features.
+        bins: The number of piecewise-linear bins in its first, fixed layer, over all features.
         width: The number of units in each hidden layer.
         output_scaling: For regression, the factor and the offset that give its output the unit of the label.
     """
@@ -173,7 +182,13 @@ class TableLayout(msgspec.Struct, frozen=True):
 
 
 class NetworkRecipe(msgspec.Struct, frozen=True, tag="network"):
-    """A built-in network for the source data's `columns`. `table` is None if it reads images."""
+    """How to rebuild a built-in `mlp` or `cnn` from a job's tensors.
+
+    Attributes:
+        network: The kind of network.
+        columns: The columns of the source data, which determine the network's inputs and outputs.
+        table: The sizes of the layers if the network reads a table, or None if it reads images.
+    """
 
     network: SmallModel
     columns: tuple[Column, ...]
@@ -186,7 +201,10 @@ class NetworkRecipe(msgspec.Struct, frozen=True, tag="network"):
 
 
 class ModuleRecipe(msgspec.Struct, frozen=True, tag="module"):
-    """A sponsor's own module, of which nobody else has the code. `names` are the keys of its state dict."""
+    """Marks a job that trains the sponsor's own torch module, which can only be exported as a state dict.
+
+    `names` are the keys of that state dict. Nobody but the sponsor has the module's code.
+    """
 
     names: tuple[str, ...]
 
@@ -195,7 +213,12 @@ Recipe = TransformersRecipe | NetworkRecipe | ModuleRecipe
 
 
 def decode_recipe(document: bytes) -> Recipe:
-    """Parse a recipe that anyone may have written. Raises UnsupportedModelError, MalformedManifestError."""
+    """Parse and validate the untrusted JSON that says how to rebuild a job's model.
+
+    Raises:
+        UnsupportedModelError: The document is no recipe.
+        MalformedManifestError: Its columns are invalid.
+    """
     try:
         recipe: Recipe = msgspec.json.decode(document, type=Recipe)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:

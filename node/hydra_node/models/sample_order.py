@@ -1,7 +1,7 @@
-"""Store a job's samples in the order from which trainers and validators derive its split.
+"""Order a job's samples so that the held-out ones lie at the positions that trainers use for validation.
 
-A spec holds out the samples at certain positions, which follow from its seed. The sponsor moves the samples of the
-held-out rows to those positions, so trainers and validators need to know nothing about how `splitting` chose them.
+Trainers and validators hold out the samples at certain positions, which follow from the job's seed. The sponsor moves
+the samples of the held-out rows to those positions, so nobody else needs to know how `datasets.splitting` chose them.
 """
 
 import io
@@ -44,14 +44,18 @@ class SampleSpool:
         self._rows = array("q")
 
     def add(self, row: int, samples: Iterable[Row]) -> None:
-        """Add the samples of the row with the index `row`."""
+        """Append the preprocessed `samples` that were made from the source dataset's row with the index `row`."""
         for sample in samples:
             self._file.write(msgspec.msgpack.encode(sample, enc_hook=_encode_array))
             self._offsets.append(self._file.tell())
             self._rows.append(row)
 
     def arrange(self, validation_rows: Indices, seed: int) -> OrderedSamples:
-        """Return all samples, with those of `validation_rows` at the positions that a spec with `seed` holds out.
+        """Return all samples in the order in which to store them, with the held-out ones at the validation positions.
+
+        Args:
+            validation_rows: The indices of the source dataset's held-out rows.
+            seed: The job's seed, from which trainers derive the positions that they hold out.
 
         Raises:
             InvalidRequestError: No sample is left for training.

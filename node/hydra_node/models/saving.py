@@ -33,7 +33,10 @@ _REBUILDING_COPIES = 4  # of the weights
 
 
 def read_recipe(program: Program) -> Recipe:
-    """Return how to rebuild a program's model. Without a recipe, it is a module of which only the tensors are known."""
+    """Return the recipe in a job's program, which says how to rebuild its model.
+
+    A program without a recipe counts as a sponsor's own module, of which only the tensors are known.
+    """
     if RECIPE_FILE in program.files:
         return decode_recipe(program.files[RECIPE_FILE].read_bytes())
     frozen = (name.removeprefix("state/") for name in program.manifest.encodings if name.startswith("state/"))
@@ -41,10 +44,14 @@ def read_recipe(program: Program) -> Recipe:
 
 
 def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
-    """Write the model that a program describes, with the trainable weights `parameters`, into an empty folder.
+    """Write a job's trained model into an empty folder, in a form that PyTorch or transformers loads, in float32.
 
-    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. Every
-    model is written in float32.
+    Args:
+        program: The job's program, which has the frozen weights and the recipe.
+        parameters: The trained parameters as one flat vector.
+        folder: The destination.
+        is_own: Whether the caller created the job. Otherwise its files are untrusted, and a transformers model is
+            rebuilt in a sandbox.
 
     Raises:
         UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much

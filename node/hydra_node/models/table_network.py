@@ -52,7 +52,10 @@ class TableEncoding(nn.Module):
 
 
 class TableNetwork(nn.Module):
-    """Maps features (N, features) to logits (N, classes), or to numbers (N, 1) in the unit of the label."""
+    """The built-in MLP for tables: a fixed encoding of the columns, and then two hidden layers.
+
+    It maps features (N, features) to logits (N, classes), or for regression to numbers (N, 1) in the label's unit.
+    """
 
     def __init__(self, layout: TableLayout, outputs: int) -> None:
         super().__init__()
@@ -80,7 +83,7 @@ class TableNetwork(nn.Module):
         return self.unscaled_outputs(features) * scale + mean
 
     def unscaled_outputs(self, features: Tensor) -> Tensor:
-        """Return logits (N, classes), or standardized numbers (N, 1)."""
+        """Return logits (N, classes), or for regression the standardized prediction (N, 1) that the loss compares."""
         encoded = self.encoding(features)
         if self.training:
             encoded = encoded + self.noise_amplitude * (2 * torch.rand_like(encoded) - 1)
@@ -94,7 +97,7 @@ def _initialize(layer: nn.Linear, variance: float) -> None:
 
 
 def table_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """Return each sample's cross-entropy, or the squared error of its standardized `label`."""
+    """Return a `TableNetwork`'s loss for each sample: cross-entropy, or the squared error of a standardized label."""
     assert isinstance(module, TableNetwork)
     outputs = module.unscaled_outputs(batch["input"])
     if module.layout.output_scaling:

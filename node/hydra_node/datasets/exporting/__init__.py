@@ -1,7 +1,8 @@
 """Write a dataset to files that other tools read.
 
-`tables` writes one Parquet file. `folder` writes what can be published as it is: a table for each split, the
-recordings as files, and the `card` that describes them. A campaign's rows get further columns from `provenance`.
+`tables` writes one Parquet file. `folder` writes a CSV file, or a folder that can be published as it is: a table for
+each split, the recordings as files, and the `card` that describes them. `provenance` adds columns to a campaign's rows
+that say who gave them and how they were checked.
 """
 
 from hydra_node.datasets.exporting.card import describe

@@ -1,4 +1,4 @@
-"""Write the card of a dataset, in the format of the Hugging Face Hub, and escape strangers' texts for any card."""
+"""Write a dataset's card, its README.md in the format of the Hugging Face Hub, and escape untrusted text for cards."""
 
 import json
 import re
@@ -37,7 +37,9 @@ _NO_SPLITS = "\nThere is no test split. One needs at least two known speakers an
 
 
 def describe(data: DatasetReader, splits: Mapping[str, Sequence[int]] | None = None) -> str:
-    """Return the README.md of a folder that holds `data`. To count the hours, any recordings are read once.
+    """Return the Markdown card for an exported dataset, with its license, language, consent and size.
+
+    To count the hours of speech, any recordings are read once.
 
     Args:
         data: The dataset.
@@ -116,7 +118,7 @@ def _describe_campaign(data: CampaignDataset) -> str:
 
 
 def describe_consent(terms: Sequence[DataTerms]) -> str:
-    """Return the section of a card that quotes each consent statement in full, or "" if there is none."""
+    """Return the section of a dataset or model card that quotes what contributors agreed to, or "" if nothing."""
     section = ""
     for each in terms:
         if each.consent:
@@ -126,12 +128,12 @@ def describe_consent(terms: Sequence[DataTerms]) -> str:
 
 
 def escape_markdown(line: str) -> str:
-    """Escape a stranger's line of text, so that it can add no HTML, image or table cell to a card."""
+    """Escape an untrusted line of text, so that it can add no HTML, link, image or table cell to a Markdown card."""
     return "".join(f"\\{each}" if each in "\\|<>[]`" else each for each in line)
 
 
 def markdown_cell(untrusted: str, limit: int | None = MAX_GROUP_NAME) -> str:
-    """Return up to `limit` characters of a stranger's text as one escaped line."""
+    """Return up to `limit` characters of an untrusted text as one escaped line, fit for a cell of a Markdown table."""
     shown = (each if each.isprintable() or each in _JOINERS else repr(each)[1:-1] for each in untrusted[:limit])
     return escape_markdown("".join(shown))
 

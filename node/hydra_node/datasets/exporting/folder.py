@@ -32,7 +32,10 @@ _FILES_PER_FOLDER = 1000  # the Hub refuses a folder of more than 10,000
 
 
 def export_folder(data: DatasetReader, folder: Path) -> None:
-    """Write the rows of `data` and their card into a new `folder`. Only a few rows are in memory at a time."""
+    """Write a dataset into a new `folder` that can be published: a Parquet file per split, any recordings, and a card.
+
+    Only a few rows are in memory at a time.
+    """
     splits = _choose_splits(data)
     provenance = provenance_columns(data)
     folder.mkdir()
@@ -44,7 +47,7 @@ def export_folder(data: DatasetReader, folder: Path) -> None:
 
 
 def export_csv(data: DatasetReader, path: Path) -> None:
-    """Write a table or texts as one CSV file that Excel opens. Raises InvalidDataError for any other data."""
+    """Write a dataset of texts, numbers and categories as one CSV file for Excel. Any other raises InvalidDataError."""
     if not all(column.kind in ("text", "number", "category") for column in data.columns):
         raise InvalidDataError("only texts and tables fit into a CSV file", remedy="name a folder instead")
     with path.open("w", encoding="utf-8-sig", newline="") as file:  # without the mark, Excel guesses the encoding

@@ -30,9 +30,11 @@ def pseudonym(network: str, name: str) -> str:
 
 
 def provenance_columns(data: DatasetReader) -> dict[str, pa.Array]:
-    """Return the columns to add to the rows of `data`, by name. Only a campaign's dataset has any.
+    """Return the columns that an export adds to a campaign's rows, such as `contributor_id` and `review_result`, by
+    name.
 
-    A column that names speakers is replaced with their pseudonyms. Any other column of the dataset is never replaced.
+    Any other dataset gets none. A column that names speakers is replaced with their pseudonyms, but no other column of
+    the dataset is ever replaced.
     """
     if not isinstance(data, CampaignDataset):
         return {}

@@ -26,12 +26,12 @@ _EXPORT_TYPES = {
 
 
 def export_parquet(data: DatasetReader, path: Path) -> None:
-    """Stream a dataset to one Parquet file, with its groups as text and, if it is a campaign's, its provenance."""
+    """Write a dataset as one Parquet file. A campaign's rows get further columns on their contributor and review."""
     write_rows(data, range(len(data)), path, provenance_columns(data), group_columns(data))
 
 
 def group_columns(data: DatasetReader) -> list[str]:
-    """Return the names of the categories that describe a row, such as its dialect, but are not trained on."""
+    """Return the names of the categorical columns that describe a row, such as its dialect, but are not trained on."""
     return [column.name for column in with_role(data.columns, "unused") if column.kind == "category"]
 
 

@@ -1,10 +1,13 @@
-"""Readers for users' files, folders and archives. They report whatever they change or leave out.
+"""Read users' files, folders and archives as typed rows. The readers report whatever they change or leave out.
 
-Start with `table.open_table`. `sources` finds the tables, `formats` parses them into untyped records, `records` makes
-those flat, and `media` adds the files that their cells name. `profile` summarizes each column. From that,
-`column_roles` and `labels` infer what the columns mean, and `values` converts the cells. `bookkeeping` and `row_flags`
-recognize columns that are not data, and `column_checks` refuses a guess that would lose something. Before a source is
-published, `screening` looks for personal data and `geotags` cleans its photos.
+Start with `table.open_table`, which makes one pass to infer the columns and another to convert the rows.
+
+1. `sources` finds the files, after `archives` has unpacked them. `formats` and `excel` parse them into untyped records,
+   `records` flattens those, and `media` loads the photos and recordings that their cells name.
+2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the
+   columns mean. `bookkeeping` recognizes IDs and timestamps, and `column_checks` refuses a doubtful guess.
+3. `values` and `conversations` convert the cells. Before rows are published, `personal_data` searches them, and
+   `geotags` removes the GPS position from photos.
 """
 
 from collections.abc import Callable
@@ -79,7 +82,7 @@ class ReadOptions(Options):
             raise InvalidOptionError("invalid --parts", expected="two columns, such as start,end, or none")
 
     def skipped_values(self) -> dict[str, set[str]]:
-        """Return the values of `skip_rows` by their column."""
+        """Parse the COLUMN=VALUE entries of `skip_rows`, and return the values to leave out by column."""
         skipped: dict[str, set[str]] = {}
         for each in self.skip_rows:
             column, _, value = each.partition("=")

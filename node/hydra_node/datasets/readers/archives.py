@@ -27,14 +27,14 @@ CODECS: dict[str, Callable[[Path], Any]] = {
 }
 MAX_RATIO = 200
 FREE_BYTES = 64 * 1024 * 1024
-"""Expansion that is allowed at any compression ratio."""
+"""The bytes to which a source may expand in addition to MAX_RATIO times its own size."""
 _FILE_BYTES = 4096
 _ZIP_UTF8 = 0x800
 
 
 @contextmanager
 def explain_read_errors(name: str) -> Iterator[None]:
-    """Translate I/O and parser errors to an InvalidDataError that names the file."""
+    """Turn any error of I/O or of a parser in the block into an InvalidDataError that says "`name` cannot be read"."""
     try:
         yield
     except InvalidDataError:
@@ -44,7 +44,7 @@ def explain_read_errors(name: str) -> Iterator[None]:
 
 
 def format_of(path: Path) -> str:
-    """Return the lowercase suffix that precedes any compression suffix."""
+    """Return a file's lowercase suffix, disregarding compression: ".csv" for both "a.csv" and "a.CSV.gz"."""
     suffix = path.suffix.lower()
     return Path(path.stem).suffix.lower() if suffix in CODECS and suffix not in ARCHIVES else suffix
 
@@ -82,7 +82,7 @@ class Extractor:
         return folder
 
     def charge(self, size: int) -> None:
-        """Count `size` decompressed bytes against the limit."""
+        """Count `size` decompressed bytes against the limit. Raises ValueError once the limit is exceeded."""
         self._left -= size
         if self._left < 0:
             raise ValueError(f"possible decompression bomb: it expands over {MAX_RATIO} times; pass it uncompressed")

@@ -46,16 +46,20 @@ _YEARS = range(1500, 2200)
 
 
 def find(profiles: Mapping[str, ColumnProfile]) -> set[str]:
-    """Return the columns whose names, together with their values, show that they are bookkeeping."""
+    """Return the names of a table's columns that only record how a row was collected, such as IDs and timestamps.
+
+    Both the name and the values of a column count. A model does not read such columns unless the user asks for it.
+    """
     cells = {name: profile for name, profile in profiles.items() if profile.kind not in ("image", "audio")}
     return {name for name, profile in cells.items() if _is_bookkeeping(name, profile)}
 
 
 def find_suspects(profiles: Mapping[str, ColumnProfile]) -> list[str]:
-    """Return the columns that may be bookkeeping, about which the user must decide.
+    """Return the columns that may be IDs, timestamps or a survey tool's own fields, about which the user must decide.
 
-    They are the leading columns whose values look like row numbers or timestamps, whatever their names' language.
-    In a table of submissions, they are also those named like a fact of the collection, such as `duration` or `_status`.
+    They are the leading columns whose values look like row numbers or timestamps, whatever their names' language. In a
+    table of submitted forms, they are also those with a name such as `duration` or `_status`. The columns that `find`
+    returns are not included.
     """
     known = find(profiles)
     suspects = []

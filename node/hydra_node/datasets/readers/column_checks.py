@@ -1,4 +1,7 @@
-"""Refuse an assignment of roles that would lose something, with the options that settle the question either way."""
+"""Check the inferred roles of a table's columns, and refuse a guess that may train the wrong model.
+
+Each error names the options that settle the question either way.
+"""
 
 import re
 from collections import Counter
@@ -30,7 +33,7 @@ _MIN_EVIDENCE = 20  # rows that agree with earlier ones. Even for two classes, c
 
 
 def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted: set[str]) -> None:
-    """Raise InvalidDataError if the inferred `roles` leave out usable columns, or may take bookkeeping as an input.
+    """Raise InvalidDataError if the inferred `roles` ignore a useful column, or may take an ID or a timestamp as input.
 
     Args:
         profiles: The statistics of each column that the user has not dropped.
@@ -140,7 +143,7 @@ def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> Invali
 
 
 def _check_table(unused: Profiles) -> None:
-    """A table's model cannot read amounts such as "$52,000", dates or lists, but they may be what matters most."""
+    """Refuse columns that a table's model cannot read, such as "$52,000", dates or lists. They may matter most."""
     lost = [name for name, profile in unused.items() if profile.scalars or profile.counts["nested"]]
     if lost:
         raise InvalidDataError(
@@ -151,7 +154,7 @@ def _check_table(unused: Profiles) -> None:
 
 
 def _check_prompt(unused: Profiles, roles: Roles) -> None:
-    """A response may depend on a further text, such as a passage. Without it, the model would learn to invent."""
+    """Refuse an unused text on which the responses may depend, such as a passage. The model would learn to invent."""
     prompts = [name for name, (_, role) in roles.items() if role == "prompt"]
     lost = []
     for name, profile in unused.items():
@@ -173,7 +176,7 @@ def _check_prompt(unused: Profiles, roles: Roles) -> None:
 
 
 def _check_labeled_text(unused: Profiles, texts: list[str]) -> None:
-    """A model reads either texts or a table. In a survey, the one free text is seldom what matters."""
+    """Refuse a text input that would displace other useful columns. In a survey, free text seldom matters most."""
     further_texts = [name for name, profile in unused.items() if profile.is_prose and not profile.has_dates]
     answers = [name for name, each in unused.items() if _is_usable(each) and not column_names.matches(_METADATA, name)]
     is_only_a_group = len(answers) == 1 and column_names.matches(_TEXT_OR_REMARK, texts[0])
@@ -192,7 +195,7 @@ def _check_labeled_text(unused: Profiles, texts: list[str]) -> None:
 
 
 def _check_plain_text(unused: Profiles, text: str) -> None:
-    """A label or a response with an unusual name would silently turn the task into continuing the text."""
+    """Refuse a further column that may be a label or a response, which would be ignored for its unusual name."""
     others = {name: each for name, each in unused.items() if not column_names.matches(_METADATA, name)}
     is_corpus = any(column_names.matches("url", name) for name in unused)  # whose further columns describe the crawl
     for name, profile in others.items():

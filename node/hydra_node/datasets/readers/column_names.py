@@ -11,11 +11,11 @@ _WORD_JOINT = re.compile(r"[\s_./:?()\[\]-]+|(?<=[a-z])(?=[A-Z])")
 
 @lru_cache(16_384)
 def normalize(heading: str) -> str:
-    """Return a name in snake case: "StartDate", "Start date" and "_start-date" all become "start_date"."""
+    """Return a column's name in snake case: "StartDate", "Start date" and "_start-date" all become "start_date"."""
     composed = unicode.normalize("NFC", heading[:_MAX_CHARACTERS], portable=False)
     return _WORD_JOINT.sub("_", composed).strip("_").lower()
 
 
 def matches(pattern: str, heading: str) -> bool:
-    """Return whether a regular expression matches the whole of a name in snake case."""
+    """Return whether a regular expression matches the whole of a column's name, converted to snake case."""
     return re.fullmatch(pattern, normalize(heading)) is not None

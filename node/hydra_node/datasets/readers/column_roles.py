@@ -1,4 +1,4 @@
-"""Assignment of roles to columns, from the user's options, conventional names and the values."""
+"""Infer which columns are inputs, labels, prompts or responses, from options, column names and values."""
 
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
@@ -54,13 +54,13 @@ Roles = dict[str, tuple[Kind, Role]]
 
 
 def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str], omitted: Collection[str]) -> Roles:
-    """Return the kind and role of each column that training uses.
+    """Decide which of a table's columns training uses, and return the kind and the role of each by its name.
 
     Args:
         profiles: The statistics of each column.
         options: The user's choices.
         declared: The columns whose class names the source declares.
-        omitted: The columns of bookkeeping, which are no inputs unless an option names them.
+        omitted: The columns of bookkeeping, such as IDs, which are no inputs unless an option names them.
 
     Raises:
         InvalidDataError: The roles are ambiguous, or the data is for an unsupported task.
@@ -108,6 +108,7 @@ def _transcription(profiles: Profiles, options: ReadOptions) -> Roles:
 def _without_audio(
     profiles: Profiles, options: ReadOptions, declared: Collection[str], omitted: Collection[str]
 ) -> Roles:
+    """Return the roles of data without recordings: for generating text if it has responses, and else for a label."""
     if not (options.label or options.text or options.image or options.completion or options.messages):
         _refuse_other_tasks(profiles)
     if not (options.label or options.label_kind or options.text or options.image):
@@ -175,7 +176,7 @@ def _label_kind(profiles: Profiles, label: str, inputs: Roles, has_known_classes
 
 
 def find_label(profiles: Profiles, options: ReadOptions) -> str:
-    """Return the name of the label column, or ""."""
+    """Return the name of a table's label column, from `options` or from conventional names, or "" if there is none."""
     names = [name for name in profiles if name != options.text]
     label = options.label or _one(names, LABELS, "--label")
     width = len(profiles) - len(bookkeeping.find(profiles))
@@ -185,7 +186,10 @@ def find_label(profiles: Profiles, options: ReadOptions) -> str:
 
 
 def source_name(profiles: Profiles, options: ReadOptions, column: Column, *, alone: bool) -> str:
-    """Return a table's name for `column`. If it is `alone` in its role, the table may call it anything."""
+    """Return the name of the table's column that corresponds to `column` of another dataset, or "" if none does.
+
+    If `column` is `alone` in its role, such as the only label, the table's column may have any name.
+    """
     named = {"label": options.label, "input": options.text or options.image}
     if _of_kind(profiles, "audio") and (column.kind == "audio" or column.role == "completion"):
         named = {"input": _of_kind(profiles, "audio")[0], "completion": options.completion or options.text}
@@ -268,6 +272,7 @@ def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
 
 
 def _given(profiles: Profiles, option: str, kind: Kind, role: Role) -> Roles:
+    """Return the roles of the columns that the value of an `option` names. Texts may be several, as in A,B."""
     if not option:
         return {}
     names = option.split(",") if kind == "text" and role != "completion" and option not in profiles else [option]
@@ -276,7 +281,7 @@ def _given(profiles: Profiles, option: str, kind: Kind, role: Role) -> Roles:
 
 
 def require_columns(names: Iterable[str], present: Iterable[str]) -> None:
-    """Raise InvalidDataError unless all `names` are `present`."""
+    """Raise InvalidDataError unless all `names` are among a table's `present` columns."""
     absent = sorted(set(names).difference(present))
     if absent:
         raise InvalidDataError(f"there is no column {absent[0]!r}", expected=f"one of {abbreviate(list(present), 20)}")
@@ -297,6 +302,7 @@ def _of_kind(profiles: Profiles, *kinds: Kind) -> list[str]:
 
 
 def _one(columns: Iterable[str], tiers: Sequence[Sequence[str]], option: str) -> str:
+    """Return the column with a name from the first of the `tiers` that has any, or "". Several are ambiguous."""
     for tier in tiers:
         found = _named(columns, tier)
         if found:

@@ -20,11 +20,14 @@ _ROLES = {
 
 
 def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
-    """Return the messages of a conversation. Raises ValueError.
+    """Convert a conversation in the format of OpenAI or ShareGPT to a list of messages with a `role` and a `content`.
 
     Args:
         value: A list of messages. It may be written as JSON.
         is_prompt: Whether the model only reads these messages. Then there may be none.
+
+    Raises:
+        ValueError: The value is no conversation, or a message has no text or uses a tool.
     """
     turns = _parsed(value or [])
     if is_prompt and not turns:

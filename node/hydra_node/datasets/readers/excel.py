@@ -23,7 +23,11 @@ NumberedRow = tuple[int, list[Any]]
 
 
 def unpacked_bytes(path: Path) -> int:
-    """Return the size that a workbook declares, beyond which zipfile reads nothing. Raises ValueError if excessive."""
+    """Return the uncompressed size that an Excel workbook declares, beyond which zipfile reads nothing.
+
+    Raises:
+        ValueError: The size exceeds MAX_UNPACKED_BYTES, or the compression method is unsupported.
+    """
     with zipfile.ZipFile(path) as archive:
         members = archive.infolist()
     if any(each.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED) for each in members):
@@ -35,7 +39,13 @@ def unpacked_bytes(path: Path) -> int:
 
 
 def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[NumberedRow]:
-    """Yield the header and the filled rows of a sheet, by default the first with a table. Raises ValueError."""
+    """Yield the number and the values of the header and of each nonempty row of an Excel sheet.
+
+    Without a `sheet_name`, the first visible sheet that has a table is read. A title above the header is left out.
+
+    Raises:
+        ValueError: The sheet does not exist or is too large, or a formula has no saved result.
+    """
     with _workbook(path, results=True) as book, ExitStack() as stack:
         if sheet_name and sheet_name not in book.sheetnames:
             raise ValueError(
@@ -58,7 +68,7 @@ def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[Numbered
 
 
 def _is_header(values: list[Any], later_row: list[Any]) -> bool:
-    """A single cell above a wider table is its title."""
+    """Return whether a row can be a table's header. A single cell above a wider table is its title instead."""
     return len(values) - values.count(None) > 1 or len(values) >= len(later_row)
 
 

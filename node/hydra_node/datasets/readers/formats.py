@@ -42,7 +42,15 @@ csv.field_size_limit(MAX_ROW_BYTES)
 
 @dataclass
 class SourceContext:
-    """State shared by the files of one source, including the class `names` that they declare by column."""
+    """The settings and findings that the parsers of all files in one data source share.
+
+    Attributes:
+        report: Receives a line for each thing that a parser assumes or leaves out.
+        encoding: The text encoding that the user has given, or "" to detect it.
+        sheet: The Excel sheet that the user has named, or "".
+        names: The class names that the files themselves declare, by column.
+        decimal_comma: Whether a CSV file is delimited by semicolons, which suggests that numbers have decimal commas.
+    """
 
     report: Report
     encoding: str
@@ -53,14 +61,14 @@ class SourceContext:
 
 @dataclass
 class File:
-    """An uncompressed file at `path` that the user knows as `name`."""
+    """One uncompressed data file to parse. It lies at `path`, and messages call it by the user's `name` for it."""
 
     path: Path
     name: str
     context: SourceContext
 
     def lines(self, newline: str = "") -> Iterator[str]:
-        """Yield lines with their original endings."""
+        """Yield the file's lines as text, with their original endings. Raises ValueError for a huge line."""
         with self.path.open(encoding=self.encoding, newline=newline) as file:
             for line in iter(partial(file.readline, MAX_ROW_BYTES), ""):
                 if len(line) == MAX_ROW_BYTES:
@@ -69,7 +77,9 @@ class File:
 
     @cached_property
     def encoding(self) -> str:
-        """The Unicode encoding that the file evidently has, or else the given one, or else Windows-1252."""
+        """The file's text encoding: Unicode if it evidently is, or else the one that the user gave, or else
+        Windows-1252.
+        """
         given = self.context.encoding
         with self.path.open("rb") as file:
             marked = next((name for name, marks in _BOMS.items() if file.peek(4).startswith(marks)), "")
@@ -114,7 +124,10 @@ class File:
 
 
 def read_csv(file: File) -> Records:
-    """Read delimited text. Values stay strings, because their type depends on the entire column."""
+    """Yield the location and the cells of each row of a CSV or TSV file, whose delimiter is detected.
+
+    The cells stay strings, because their type depends on the entire column.
+    """
     reader = csv.reader(file.lines(), strict=True, **_dialect(file))
     file.context.decimal_comma |= reader.dialect.delimiter == ";"
     line = 1
@@ -176,7 +189,7 @@ _parse_json = json.JSONDecoder(object_pairs_hook=_unique_fields).decode
 
 
 def read_jsonl(file: File) -> Records:
-    """Read one JSON object per line."""
+    """Yield the location and the object of each line of a JSON Lines file."""
     for number, line in enumerate(file.lines("\n"), 1):
         if not line.isspace():
             try:
@@ -187,7 +200,10 @@ def read_jsonl(file: File) -> Records:
 
 
 def read_json(file: File) -> Records:
-    """Read an array of objects, which may be wrapped as `{"data": [...]}`, or JSON Lines."""
+    """Yield the location and the fields of each object in a JSON file.
+
+    The file is an array of objects, which may be wrapped as `{"data": [...]}`, or else JSON Lines.
+    """
     with suppress(ValueError):  # not JSON Lines
         if len([json.loads(line) for line in islice(filter(str.strip, file.lines("\n")), 2)]) == 2:
             return read_jsonl(file)
@@ -218,7 +234,7 @@ def _row_group_bytes(metadata: Any) -> list[int]:
 
 
 def read_parquet(file: File) -> Records:
-    """Read Parquet in batches of a bounded size."""
+    """Yield the location and the cells of each row of a Parquet file, which is read in batches of a bounded size."""
     with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
         classes = _declared_classes(source.schema_arrow)
         file.context.names |= {column: tuple(names.values()) for column, names in classes.items()}
@@ -270,7 +286,9 @@ def _bounded_rows(batches: Iterator[Any], limit: int) -> Iterator[dict[str, Any]
 
 
 def read_excel(file: File) -> Records:
-    """Read one sheet of a workbook. Its first row names the columns."""
+    """Yield the location and the cells, as strings, of each row in one sheet of a workbook. Its header names the
+    columns.
+    """
     context = file.context
     with closing(
         excel.read_rows(file.path, context.sheet, lambda line: context.report(f"{file.name}: {line}"))
@@ -287,7 +305,10 @@ def read_excel(file: File) -> Records:
 
 
 def read_npz(file: File) -> Records:
-    """Read an extracted .npz archive, with one column per array. Integer labels `y` are class indices."""
+    """Yield the location and the cells of each row of an extracted .npz archive, in which each array is a column.
+
+    Integers in an array `y` are class indices.
+    """
     # Sorted as text, because Windows would sort the paths without regard to case, and so reorder the columns.
     paths = sorted(file.path.glob("*.npy"), key=lambda path: file_names.original(path.name))
     arrays: dict[str, Any] = {}
@@ -316,7 +337,10 @@ def _array_rows(file: File, arrays: dict[str, Any]) -> Records:
 
 
 def read_text(file: File) -> Records:
-    """Read running text as passages that end at line breaks and concatenate to the file's exact contents."""
+    """Yield a plain text file as rows of about 16,000 characters, which concatenate to the file's exact contents.
+
+    A row ends at a line break where that is possible.
+    """
     with file.path.open(encoding=file.encoding, newline="") as source:
         line = 1
         while text := source.read(TEXT_CHARACTERS):
@@ -326,7 +350,7 @@ def read_text(file: File) -> Records:
 
 
 def read_lines(file: File) -> Records:
-    """Read each line of a text file that is not blank as a row."""
+    """Yield each line of a text file that is not blank as a row with the column "text", together with its location."""
     with file.path.open(encoding=file.encoding) as source:
         for number, line in enumerate(source, 1):
             if line.strip():

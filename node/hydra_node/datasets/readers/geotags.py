@@ -1,4 +1,4 @@
-"""Remove the GPS position from an image file without compressing its pixels again.
+"""Remove the GPS position from an image file without changing the pixels that training reads.
 
 JPEG, WebP, TIFF, HEIF and AVIF wrap the same two kinds of metadata, EXIF and XMP, and so do the previews and further
 frames inside them. Overwriting a position where it stands moves no other byte, so no container has to be understood.
@@ -40,7 +40,11 @@ _RAW_PROFILES = ("raw profile type exif", "raw profile type app1", "raw profile 
 
 
 def remove(file: bytes) -> bytes:
-    """Return a file without its position, and unchanged if it has none. Raises ValueError for excessive metadata."""
+    """Return an image file without the GPS position in its metadata, or unchanged if it has none.
+
+    Raises:
+        ValueError: The file has too much metadata to search.
+    """
     try:
         cleaned = file if file.startswith(_PNG_SIGNATURE) else _overwrite(file)
         if _shows_position(cleaned):

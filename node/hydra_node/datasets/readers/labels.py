@@ -1,4 +1,4 @@
-"""Whether a label column holds classes or numbers.
+"""Decide whether a label column holds classes or numbers, and refuse several labels per row.
 
 The wrong reading would train a useless model without any error, so labels that allow two readings are refused.
 """
@@ -39,7 +39,9 @@ def refuse_several_columns(option: str, columns: Collection[str]) -> None:
 
 
 def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKind:
-    """Return what the label column `name` holds, given whether the input has texts.
+    """Return "category" if the label column `name` holds classes, or "number" if it holds values for a regression.
+
+    `has_texts` says whether the model's input is text, beside which many different whole numbers count as scores.
 
     Raises:
         InvalidDataError: The values allow more than one reading.
@@ -98,7 +100,7 @@ def _refuse_joined_classes(column: str, names: set[str]) -> None:
 
 
 def find_separator(names: set[str]) -> str:
-    """Return the character that may join several classes in these labels, or ""."""
+    """Return the character that seems to join several classes in one label, as in "billing,refund", or else ""."""
     for separator in _SEPARATORS:
         if _parts(names, separator):
             return separator

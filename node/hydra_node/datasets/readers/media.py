@@ -1,4 +1,7 @@
-"""Find the photos and recordings that a table's cells name, in whichever column, and put them into its records."""
+"""Load the photos and recordings that a table's cells name or hold, and put them into its records.
+
+A recording may be a whole file, the part of a file that other cells of the row delimit, or sound in the table itself.
+"""
 
 import hashlib
 import os
@@ -39,15 +42,15 @@ def read_image(path: Path) -> bytes | values.UnreadFile:
 
 
 def has_suffixes(records: Iterable[Record]) -> bool:
-    """Return whether any cell ends like the name of a photo or a recording."""
+    """Return whether any cell of these rows is a local path that ends like the name of a photo or a recording."""
     return any(_ends_with(cell, SUFFIXES) for record in records for cell in record.values())
 
 
 def find_bare_names(first_rows: Sequence[Record], files: Collection[Path]) -> set[str]:
-    """Return the columns whose cells name the `files` without their suffix, or as the end of a web address.
+    """Return the columns of a table that name media `files` without their suffix, or as the end of a web address.
 
-    `first_rows` is the first records of a table. All its cells in the column must differ, since labels such as 0 and 1
-    could be the names of files by chance.
+    All of a column's cells in the table's `first_rows` must differ, since labels such as 0 and 1 could be the names of
+    files by chance.
     """
     if not first_rows or not files or has_suffixes(first_rows):
         return set()
@@ -59,11 +62,11 @@ def find_bare_names(first_rows: Sequence[Record], files: Collection[Path]) -> se
 
 
 class MediaFiles:
-    """The files that the tables of one source may name.
+    """Finds and loads the photos and recordings that the tables of one data source refer to by their file names.
 
     Attributes:
         found: The photos or recordings in a source that is a folder, relative to that folder.
-        listed: Those to which a row has referred so far.
+        listed: The files to which a row has referred so far.
         suffixes: The endings by which a cell is known to name a file, even one that cannot be read.
     """
 

@@ -1,4 +1,6 @@
-"""Find card numbers, e-mail addresses, phone numbers, coordinates, device IDs and user names in a text, in linear time.
+"""Find card numbers, e-mail addresses, phone numbers, coordinates, device IDs and user names, in linear time.
+
+`search` examines one text, and `PersonalDataScan` keeps track of a whole table, so that none is published by accident.
 
 Almost any ten digits are a valid phone number somewhere, and every tenth number passes a card's checksum. So digits
 count only if they are also written like such a number, or if the words before them say what they are.
@@ -167,17 +169,20 @@ _IMEI = re.compile(r"(01|35|49|86|99)\d{13}")
 
 
 def find(text: str) -> frozenset[PersonalData]:
-    """Return the kinds of personal data in a text."""
+    """Return the kinds of personal data, such as phone numbers or e-mail addresses, that occur in a text."""
     return frozenset(finding.kind for finding in search(text))
 
 
 def first_matches(cells: list[tuple[str, str]]) -> list[PersonalDataMatch | None]:
-    """Return the first occurrence in each cell, or None. A cell is its text and the name of its column."""
+    """Return the first piece of personal data in each cell, or None. A cell is a text and the name of its column."""
     return [next(search(text, heading), None) for text, heading in cells]
 
 
 def search(text: str, heading: str = "") -> Iterator[PersonalDataMatch]:
-    """Yield each occurrence in a text. `heading` is the name of its column, which may say what a bare number is."""
+    """Yield each piece of personal data in a text, such as a phone number, with most of its value masked.
+
+    `heading` is the name of the text's column, which may reveal what a bare number is.
+    """
     for kind, value in _kinds_named_by(heading):
         if value.match(text):
             yield PersonalDataMatch(kind, "")
@@ -308,7 +313,10 @@ class _Hits:
 
 
 class PersonalDataScan:
-    """The personal data in each column. Which columns will be published is known only after all rows were seen."""
+    """Records which rows of a table have personal data, such as phone numbers, separately for each column.
+
+    Which columns will be published is known only after all rows were seen, so the findings are queried by column.
+    """
 
     def __init__(self) -> None:
         self._certain = defaultdict[str, _Hits](_Hits)
@@ -316,7 +324,7 @@ class PersonalDataScan:
         self._long_numbers = Counter[str]()
 
     def add(self, row: int, where: str, column: str, cell: Any) -> None:
-        """Search one cell."""
+        """Search one `cell` for personal data. `row` is its row's number, and `where` that row's location."""
         found: dict[PersonalData, PersonalDataMatch] = {}
         is_long_number = False
         for heading, text in _texts(column, cell):
@@ -334,7 +342,7 @@ class PersonalDataScan:
         return {row for _, hits in self._hits(columns) for row in hits.rows}
 
     def describe(self, columns: Iterable[str]) -> str:
-        """Say where `columns` have personal data, without repeating it."""
+        """Return a message that lists the rows in which `columns` have personal data, with the values masked."""
         parts = []
         for column, hits in self._hits(columns):
             unlisted = len(hits.rows) - len(hits.examples)

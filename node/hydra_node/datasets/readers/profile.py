@@ -1,4 +1,4 @@
-"""Type inference from all values of a column, in bounded memory."""
+"""Collect statistics on all values of a column in bounded memory, from which its type is inferred."""
 
 import math
 import re
@@ -43,21 +43,26 @@ class Fault(NamedTuple):
 
 @dataclass
 class ColumnProfile:
-    """Statistics of one column.
+    """Statistics on the values of one column of a user's file, from which its type and its role are inferred.
 
     Attributes:
         max_names: `names` stops growing beyond this number of distinct values.
-        keep_silent: Whether a silent recording is no fault.
-        counts: Number of values by form, such as "number", "word" or "image".
-        first: Location of the first value of each form.
-        placeholders: Spellings from `MISSING` that occur.
-        sizes: Number of images by `(height, width)`.
-        shape: Shape of the first array.
+        keep_silent: Whether a silent recording counts as usable.
+        counts: The number of values of each form, such as "number", "word" or "image".
+        first: The location of the first value of each form.
+        names: The distinct words and numbers, in their canonical spelling.
+        placeholders: The spellings of a missing value that occur, such as "NA".
+        sizes: The number of images of each `(height, width)`.
+        shape: The shape of the first array.
         faults: Why an image or a recording cannot be used, by the location of its row.
-        longest_clip: Length of the longest recording, in samples.
-        longest: Length of the longest text or conversation, in UTF-8 bytes.
-        most_characters: Length of the longest text or conversation, in characters.
-        squares: Sum of the numbers' squared deviations from `mean`.
+        longest_clip: The length of the longest recording, in samples.
+        longest: The length of the longest text or conversation, in UTF-8 bytes.
+        most_characters: The length of the longest text or conversation, in characters.
+        total_bytes: The total length of the values that are words, in UTF-8 bytes.
+        low: The smallest number, also within arrays.
+        high: The largest number, also within arrays.
+        mean: The mean of the numbers.
+        squares: The sum of the numbers' squared deviations from `mean`.
     """
 
     max_names: int = MAX_CATEGORIES
@@ -79,7 +84,11 @@ class ColumnProfile:
     squares: float = 0.0
 
     def add(self, value: Any, where: str) -> None:
-        """Account for a value. Raises ValueError or TypeError if it is malformed."""
+        """Update the statistics with one cell, whose row is at the location `where`.
+
+        Raises:
+            ValueError: The cell is malformed. This may also be a TypeError.
+        """
         if is_list(value):
             self._count("list", where)
             if list_length(value) > 1:
@@ -99,7 +108,7 @@ class ColumnProfile:
 
     @property
     def kind(self) -> Kind:
-        """The type that fits best. A few words among numbers are errors, which conversion reports."""
+        """The column type that fits the values best. A few words among numbers count as errors, not as categories."""
         for kind in ("audio", "image", "messages", "array"):
             if self.counts[kind] > self.counts["nested"]:
                 return kind
@@ -110,7 +119,7 @@ class ColumnProfile:
 
     @property
     def has_groups(self) -> bool:
-        """Whether the values are names or whole numbers that several rows share."""
+        """Whether the values are names or whole numbers that several rows share, and so divide rows into groups."""
         if self.kind == "number":
             return not self.counts["fraction"] and len(self.names) <= min(self.max_names, max(1, self.scalars / 2))
         return self.kind == "category" and not (self.has_dates or self.has_lists)
@@ -122,7 +131,7 @@ class ColumnProfile:
 
     @property
     def is_prose(self) -> bool:
-        """Whether the values are long and varied."""
+        """Whether the column holds free text: its values are long, varied and mostly of several words."""
         words = self.counts["word"]
         varied = len(self.names) > min(words / 2, MAX_CATEGORIES) or self.most_characters > MAX_NAME
         return varied and 2 * self.counts["phrase"] > words and self.total_bytes >= _PROSE_BYTES * words
@@ -134,7 +143,7 @@ class ColumnProfile:
 
     @property
     def scalars(self) -> int:
-        """The number of values that are words or numbers."""
+        """The number of cells that hold a single string or number, other than a spelling of a missing value."""
         return self.counts["word"] + self.counts["number"]
 
     def _stray_words(self) -> float:

@@ -1,4 +1,4 @@
-"""Rules that turn the records of any tool into plain rows: nested fields become columns, and headers are no rows."""
+"""Turn the records that tools export into plain rows: flatten nested fields, and recognize additional header rows."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
@@ -55,10 +55,10 @@ def _leaves(path: str, cell: Any) -> Iterator[tuple[str, Any]]:
 
 
 def count_further_headers(first_rows: Sequence[Record]) -> int:
-    """Return how many of a table's first records describe its columns again, with their questions or their units.
+    """Return how many of a table's first data rows are really additional headers, such as questions or units.
 
-    Such a record has words in every column in which the later records of `first_rows` have varied numbers or dates. One
-    such column is too little evidence, because its first value may merely be something like "<0.5".
+    Such a row has words in every column in which the later `first_rows` have varied numbers or dates. One such column
+    is too little evidence, because its first value may merely be something like "<0.5".
     """
     body = first_rows[_MAX_FURTHER_HEADERS:]
     columns = {name: {values.to_name(each.get(name)) for each in body} - values.MISSING for name in first_rows[0]}

@@ -1,4 +1,4 @@
-"""Resolution of a file, folder or archive to a repeatable stream of records."""
+"""Find the data in a file, a folder or an archive, and read it as a repeatable stream of untyped records."""
 
 import os
 import re
@@ -28,7 +28,17 @@ _FIRST_ROWS = 20  # by which the layout of a table is judged
 
 
 def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) -> "Source":
-    """Find and unpack the files of a path, using the folder `scratch`. Raises InvalidDataError."""
+    """Open the file, folder or archive at the path `name`, and choose which of its files hold the data.
+
+    Args:
+        name: The path, as the user gave it.
+        options: The user's choices, such as the split to read.
+        scratch: A temporary folder, into which archives are unpacked.
+        report: Receives a line for whatever is left out.
+
+    Raises:
+        InvalidDataError: The path does not exist, is unreadable, or has no data in a supported format.
+    """
     extractor = Extractor(scratch)
     if not name:  # a script's unset variable would publish the current folder
         raise InvalidDataError("the data is ''", expected="a name")
@@ -48,7 +58,10 @@ def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) 
 
 
 class Source:
-    """The untyped records of a file or folder, which can be iterated repeatedly. Paths are relative to its root."""
+    """The data in a user's file or folder, as untyped records that can be iterated repeatedly. See `open_source`.
+
+    Iterating yields each record's location, for messages, and a dict of its cells.
+    """
 
     def __init__(self, name: str, path: Path, options: ReadOptions, extractor: Extractor, report: Report) -> None:
         self.name = name
@@ -63,7 +76,7 @@ class Source:
         self._passes: list[Generator[Any]] = []
 
     def find_files(self, split: str) -> None:
-        """Choose the files to read."""
+        """Choose the files that hold the data of a `split`, such as "train", and unpack those that are compressed."""
         found = list(self._walk(Path())) if self._is_folder else [Path(self._path.name)]
         paths = self._select_split(self._select_kind(found, split), split)
         self._report_files(paths)
@@ -71,7 +84,7 @@ class Source:
         self._files = {path: self._open(path) for path in paths}
 
     def unused_option(self) -> InvalidDataError | None:
-        """Return the error for an option that applies to none of the files, if there is one."""
+        """Return an error if `--encoding` or `--sheet` is given but applies to none of the files, or else None."""
         suffixes = set(map(format_of, self._files))
         if self.context.encoding and suffixes <= {*images.SUFFIXES, *excel.SUFFIXES, ".parquet", ".npz"}:
             return no_effect_error("--encoding", "local text files")
@@ -85,7 +98,7 @@ class Source:
         return rows
 
     def close(self) -> None:
-        """Close the files of passes that were not read to the end. Until then, Windows could not delete them."""
+        """Close the files of any iteration that was not finished. Until then, Windows could not delete them."""
         for rows in self._passes:
             rows.close()
 

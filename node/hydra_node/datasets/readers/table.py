@@ -1,4 +1,4 @@
-"""Typed reading in two streaming passes: one infers the columns from every value, and one converts the rows."""
+"""Read a user's data as typed rows, in two streaming passes: one infers the columns, and one converts the rows."""
 
 import math
 import random
@@ -54,14 +54,14 @@ _NOTES: dict[Form, str] = {
 def open_table(
     source: str | Path, options: ReadOptions, report: Report, *, publishes: bool = False
 ) -> Iterator["Table"]:
-    """Scan a file, folder or archive.
+    """Open a file, folder or archive, scan all its rows once, and yield a `Table` from which to read them typed.
 
     Args:
         source: Its path.
         options: Overrides for what is otherwise inferred.
         report: Receives progress and a description of what was read or left out.
-        publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose
-            their GPS position.
+        publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose their
+            GPS position.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
@@ -85,7 +85,16 @@ def open_table(
 
 
 class Table:
-    """A scanned source with `count` rows and a profile of each column."""
+    """A user's file or folder after one pass over its rows. Get one from `open_table`.
+
+    Call `infer_columns` or `columns_like` to decide on the columns, and pass the result to `rows`.
+
+    Attributes:
+        name: The path, as the user gave it.
+        count: The number of rows that have not been left out.
+        profiles: The statistics of each column that the user has not dropped.
+        lineage: Who gave the rows, if the source is a stored dataset.
+    """
 
     def __init__(self, source: Source, options: ReadOptions, *, publishes: bool) -> None:
         self.name = source.name
@@ -104,7 +113,9 @@ class Table:
         self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
 
     def scan(self) -> None:
-        """Make the first pass, which counts the rows and profiles the columns."""
+        """Read all rows once, to count them, collect each column's statistics and, before publishing, find personal
+        data.
+        """
         omitted = set(self.options.drop)
         self._screening = PersonalDataScan() if self._publishes else None
         for row, where, record in self._records("scanned"):
@@ -130,11 +141,14 @@ class Table:
             self.report(f"left out {count:,} row(s) whose {name!r} is {value!r}")
 
     def screen(self, published: Mapping[str, Column]) -> None:
-        """Leave out the rows whose files are unusable, and apply `options.personal_data`, for the columns to be read.
+        """Leave out the rows whose photo or recording is unusable, and handle personal data as `options.personal_data`
+        says.
+
+        Only the `published` columns are considered.
 
         Raises:
-            InvalidDataError: Many files are unusable, or the columns have personal data, and the user has not said
-                what to do about that.
+            InvalidDataError: Many files are unusable, or the columns have personal data, and the user has not said what
+                to do about that.
         """
         self._screen_personal_data(published)
         label = next((name for name, each in published.items() if each.role == "label" and each.kind == "category"), "")
@@ -218,11 +232,14 @@ class Table:
     def infer_columns(
         self, *, keep_unused: bool, groups: Mapping[str, Kind] = MappingProxyType({})
     ) -> dict[str, Column]:
-        """Return the typed columns by name, and report them.
+        """Infer the type and the role of each column, describe them to the user, and return them by name.
 
         Args:
             keep_unused: Whether to keep all columns that training does not use.
             groups: Columns to keep even if training does not use them, each with the kind that it then has.
+
+        Raises:
+            InvalidDataError: The roles are ambiguous, or the data fails `screen`.
         """
 
         column_roles.require_columns([*self.options.drop, *self.options.use], self._all_profiles)
@@ -286,9 +303,11 @@ class Table:
         return audio.speaker_columns(self.profiles) if has_speakers else []
 
     def find_groups(self) -> list[str]:
-        """Return the columns whose values repeat as the names of groups do, such as a dialect or a speaker's number.
+        """Return the columns that divide the rows into groups, such as by dialect or by speaker, since their values
+        repeat.
 
-        Beside recordings, only the columns that describe a speaker count, because each speaker is asked for them.
+        Beside recordings, only the columns that describe a speaker count, because a campaign asks each speaker for
+        them.
         """
         doubtful = set(bookkeeping.find_suspects(self._all_profiles)).difference(self.options.use)
         ignored = {*bookkeeping.find(self._all_profiles), *doubtful, *self.options.skipped_values()}
@@ -299,7 +318,8 @@ class Table:
         return groups
 
     def columns_like(self, wanted: Sequence[Column]) -> dict[str, Column]:
-        """Return the columns of other data, keyed by their names here, instead of inferring them.
+        """Match this table's columns to the `wanted` ones of another dataset, and return those by their names in this
+        table.
 
         Known categories keep their indices, and further ones follow. Raises InvalidDataError if a column is absent.
         """
@@ -325,7 +345,10 @@ class Table:
         return {name: self._extended(name, column) for name, column in matched.items()}
 
     def check_flags(self, columns: Mapping[str, Column]) -> None:
-        """Raise InvalidDataError for a flag beside the `columns` of other data. In a test set, only warn of it."""
+        """Refuse the table if a column outside `columns` marks rows as unfit for training, such as `consent: no`.
+
+        This raises InvalidDataError if the rows will be published, and otherwise, as for a test set, only warns.
+        """
         roles = {name: (column.kind, column.role) for name, column in columns.items()}
         others = {name: profile for name, profile in self.profiles.items() if name not in columns}
         if flagged := column_checks.find_flags(others, roles, self.options):
@@ -334,7 +357,11 @@ class Table:
             self.report(f"WARNING: {self.name}: {flagged.what}")
 
     def rows(self, columns: Mapping[str, Column]) -> Iterator[tuple[str, Row]]:
-        """Yield the location and values of each row, given the target column for each source column to read."""
+        """Read the source again, and yield each row's location and its typed values.
+
+        `columns` maps the name of each source column to read to the column that it becomes. A cell that does not fit
+        raises InvalidDataError.
+        """
         self.screen(columns)
         for name, column in columns.items():
             self._check(name, column)
@@ -361,7 +388,9 @@ class Table:
             self.report(f"removed the GPS position from {self._located_photos:,} photo(s); your files are unchanged")
 
     def lineage_of(self, places: Iterable[str]) -> Lineage:
-        """Return the lineage of some rows, given the locations that `rows` yields for them."""
+        """Return who gave some of the rows and on what terms. `places` are those rows' locations, as `rows` yields
+        them.
+        """
         if not self.lineage.origins:
             return Lineage(self.lineage.terms)
         origins = dict(zip((where for where, _ in self._source), self.lineage.row_origins(), strict=False))
@@ -374,7 +403,7 @@ class Table:
         return remedy
 
     def _extended(self, name: str, column: Column) -> Column:
-        """Return a column of other data with this source's gaps, further categories and type of array."""
+        """Return another dataset's column with this table's missing values, further categories and type of array."""
         if column.kind == "number":
             return replace(column, missing=self.profiles[name].scalars < self.count)
         own = self._column(name, column.kind, column.role)

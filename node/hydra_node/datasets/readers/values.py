@@ -21,7 +21,7 @@ from hydra_node.datasets.readers.conversations import to_messages
 SINGLE_KINDS = ("category", "number", "text")
 """The kinds of columns whose cells hold one name or number."""
 NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", "\\N"})
-"""What programs write for a missing value. It is a class only if the source declares it as one."""
+"""The spellings that programs write for a missing value. Such a label is a class only if the source declares it."""
 MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
 """Spellings of a missing number. Among names, "None" can be an answer and "NA" a country."""
 MAX_NAME = 200
@@ -43,14 +43,17 @@ _DATE = re.compile(
 
 @dataclass(frozen=True)
 class Recording:
-    """A cell that holds sound. `decode` returns its clip, or raises InvalidDataError. `name` is its file's, if any."""
+    """A table's cell that holds sound, which is decoded only when it is needed.
+
+    `decode` returns the samples, or raises InvalidDataError. `name` is the audio file's name, if there is one.
+    """
 
     decode: Callable[[], audio.Clip] = field(repr=False)
     name: str = ""
 
 
 class UnreadFile(str):
-    """A cell that names a file which is absent, too large, or neither a photo nor a recording."""
+    """A table's cell that names a file which could not be loaded: it is absent, too large, or no photo or recording."""
 
     __slots__ = ()
 
@@ -75,9 +78,10 @@ def to_text(value: Any) -> str:
 
 @lru_cache(4096)
 def parse(text: str) -> tuple[str, float | None]:
-    """Return a short string's canonical spelling as a category and, if it is a number, its value.
+    """Normalize the text of a short cell, and return it together with its value as a number, or None if it is no
+    number.
 
-    A number may have the digits of any script. Its canonical spelling has ASCII digits, so "১৮" and "18" are one name.
+    A number may have the digits of any script. Its normalized text has ASCII digits, so "১৮" and "18" are one name.
     """
     name = unicode.normalize("NFC", text.strip(), portable=False)
     plain = name if name.isascii() else "".join(str(unicodedata.decimal(c, c)) for c in name.translate(_SIGNS))
@@ -88,17 +92,21 @@ def parse(text: str) -> tuple[str, float | None]:
 
 
 def is_date(name: str) -> bool:
-    """Return whether a cell's canonical spelling is a date with a year of four digits, and perhaps a time of day."""
+    """Return whether a cell's normalized text is a date with a year of four digits, and perhaps a time of day."""
     return _DATE.fullmatch(name) is not None
 
 
 def is_number_or_date(name: str) -> bool:
-    """Return whether a cell's canonical spelling is that of a number or a date."""
+    """Return whether a cell's normalized text is a number or a date."""
     return parse(name)[1] is not None or is_date(name)
 
 
 def converter(column: Column) -> Callable[[Any], Any]:
-    """Return a function that converts a value for `column`, or raises ValueError or TypeError with the reason."""
+    """Return a function that converts a raw cell of a user's file to the type of `column`.
+
+    The function returns None for a missing value where one is allowed, and raises ValueError or TypeError with the
+    reason if the cell does not fit.
+    """
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
         "number": _to_number,
@@ -127,7 +135,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
 
 
 def to_image(value: Any) -> bytes:
-    """Return the encoded file, given as bytes or as a Hugging Face `Image` struct."""
+    """Return the image file in a cell that holds bytes or a Hugging Face `Image` struct. Raises TypeError otherwise."""
     data = value.get("bytes") if isinstance(value, dict) else value
     if not isinstance(data, bytes):
         raise TypeError(f"{to_text(value)[:60]!r} is not an image")
@@ -148,24 +156,24 @@ def _to_number(value: Any) -> float | None:
 
 
 def to_name(value: Any) -> str:
-    """Return any value's canonical spelling as a category."""
+    """Return a raw cell as the normalized text under which it counts as a category: 7.0 and " 7" become "7"."""
     return parse(to_text(value))[0]
 
 
 def name_of(column: Column, cell: Any) -> str:
-    """Return the canonical spelling of a stored cell of one of the SINGLE_KINDS, or "" if it is missing."""
+    """Return a stored number or text as normalized text, a category as its name, and a missing value as ""."""
     if cell is not None and column.kind == "category":
         return str(column.names[cell])
     return to_name(cell)
 
 
 def defuse_formula(text: str) -> str:
-    """Return a stranger's text as a cell of a CSV file that no spreadsheet runs as a formula."""
+    """Prefix an untrusted text with an apostrophe if a spreadsheet would run it as a formula in a CSV file."""
     return f"'{text}" if text.lstrip().startswith(_FORMULA_SIGNS) else text
 
 
 def index_spellings(names: Sequence[str]) -> dict[str, int]:
-    """Return the index of each category by its spellings. JSON's true is pandas' True and a spreadsheet's TRUE."""
+    """Return the index of each category by its name, and for booleans by each usual spelling: true, True and TRUE."""
     indices = {name: index for index, name in enumerate(names)}
     for index, name in enumerate(names):
         if name.lower() in ("true", "false"):
@@ -209,7 +217,10 @@ def list_length(value: Any) -> int:
 
 
 def without_list(value: Any) -> Any:
-    """Return the item in a list of one, None for an empty list, and any other value as it is. Raises ValueError."""
+    """Unwrap a cell that is a list of one item, even if it is written as text. An empty list gives None.
+
+    Any other value is returned as it is. Raises ValueError if the written item cannot be parsed.
+    """
     if not is_list(value) or list_length(value) > 1:
         return value
     if not list_length(value):

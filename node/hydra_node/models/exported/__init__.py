@@ -1,7 +1,9 @@
-"""What lets an exported model run without Hydra. Nothing here imports torch.
+"""The files and the code that let an exported model run without Hydra. Nothing here imports torch.
 
-For an `mlp` or `cnn`, `usage` describes the checked `weights` and their columns, and `small_model` is the model card's
-code, which reads files and computes the network with NumPy. `transformers_usage` has the code for a pretrained model,
-and `script` runs either from a shell. If a `baseline_model` beats the trained one, the export holds that instead,
-with the code from `baseline_usage`.
+Start at `prediction_code`, which assembles the Python code that the model card shows. `script` wraps the same code in
+the export's `predict.py`. Two modules are copied into that code word for word, so they import nothing from Hydra:
+`small_model` runs an `mlp`, a `cnn` or a table's baseline in NumPy, and `recognizer` transcribes with Whisper.
+
+`weights` validates and describes an exported `mlp` or `cnn`. `baseline_model` stores the baseline, the cheap
+scikit-learn model that is exported if training does not beat it. `data_terms` records the training data's licenses.
 """

@@ -1,8 +1,8 @@
-"""A baseline as plain arrays, which an export stores in `baseline.safetensors`.
+"""Store and run a job's baseline as plain arrays, in an export's `baseline.safetensors`.
 
-A baseline is a model that scikit-learn fits in seconds on the sponsor's machine. `evaluation.baseline` fits several and
-keeps the best as the job's baseline. scikit-learn can save an estimator only as a pickle, which runs code when it is
-loaded, so the fitted numbers are copied into arrays, from which a few lines of NumPy compute the same scores.
+The baseline is the best of several models that scikit-learn fits in seconds on the sponsor's machine; see
+`evaluation.baseline`. scikit-learn can save an estimator only as a pickle, which runs code when it is loaded. So the
+fitted numbers are copied into arrays, from which a few lines of NumPy compute the same scores.
 """
 
 import json
@@ -28,7 +28,7 @@ MAX_NGRAM_CHARACTERS = 2000
 
 
 class BaselineMethod(StrEnum):
-    """The kinds of baseline, by the names under which a sponsor reads of them."""
+    """The kinds of cheap model that can serve as a job's baseline. Each value is the name that reports show."""
 
     NGRAMS = "character n-grams"
     EMBEDDINGS = "frozen embeddings"
@@ -38,13 +38,15 @@ class BaselineMethod(StrEnum):
 
 @dataclass(frozen=True)
 class BaselineModel:
-    """A fitted baseline, which maps features to one score for each class, or to one number.
+    """A job's fitted baseline, the cheap scikit-learn model that training has to beat, as plain NumPy arrays.
+
+    It maps features to one score for each class, or to one number.
 
     Attributes:
         method: The kind of model, which determines the features and the arrays.
         arrays: Every model has a `bias` of shape (outputs,). Boosting adds the nodes of all trees, as the arrays
-            `feature`, `threshold`, `left`, `right` and `value`, and for each tree its `root` node and its `output`.
-            Any other method adds a `weight` of shape (outputs, features), and n-grams also their `idf` (features,).
+            `feature`, `threshold`, `left`, `right` and `value`, and for each tree its `root` node and its `output`. Any
+            other method adds a `weight` of shape (outputs, features), and n-grams also their `idf` (features,).
         classes: The name of each output. Empty for a regression.
         ngrams: For character n-grams, the n-gram that each feature counts.
     """
@@ -70,13 +72,13 @@ class BaselineModel:
             return cls(BaselineMethod(metadata["method"]), safetensors.numpy.load_file(file), classes, ngrams)
 
     def to_bytes(self) -> bytes:
-        """Return the contents of the file that `read` reads."""
+        """Serialize the model as the contents of an export's `baseline.safetensors`."""
         metadata = {"method": self.method.value, "classes": json.dumps(self.classes), "ngrams": json.dumps(self.ngrams)}
         arrays = {name: np.ascontiguousarray(each) for name, each in self.arrays.items()}
         return safetensors.numpy.save(arrays, metadata)
 
     def predict(self, features: Any) -> list[str] | list[float]:
-        """Return the class name or the number for each row of `features`, a dense or sparse matrix (N, features)."""
+        """Predict the class name or the number for each row of `features`, a dense or sparse matrix (N, features)."""
         with _explain_damage():
             if self.method is BaselineMethod.BOOSTING:
                 scores = sum_trees(self.arrays, features)
@@ -106,7 +108,7 @@ def _explain_damage() -> Iterator[None]:
 def ngram_vectorizer(**options: Any) -> Any:
     """Return a scikit-learn `TfidfVectorizer` for character n-grams, with further `options`.
 
-    The code on a model's card, in `baseline_usage`, must count n-grams in the same way.
+    The code on a model's card, in `prediction_code`, must count n-grams in the same way.
     """
     from sklearn.feature_extraction.text import TfidfVectorizer  # the base installation lacks scikit-learn
 

@@ -1,4 +1,7 @@
-"""The terms of a model's training data, in a file beside its weights, from which a continued model inherits them."""
+"""Keep the licenses and consent statements of a model's training data in a file beside its weights.
+
+A job that continues to train an exported model inherits them from that file.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,13 +16,22 @@ FILE = "data_terms.json"
 
 
 def save(folder: Path, terms: Sequence[DataTerms]) -> None:
-    """Write the terms into an exported model's folder, unless none are known."""
+    """Write the licenses and consent statements of a model's training data into its folder, unless none are known."""
     if set(terms) - {DataTerms(NO_LICENSE)}:
         (folder / FILE).write_bytes(msgspec.json.format(msgspec.json.encode(terms)))
 
 
 def inherit(base: Path, own: Sequence[DataTerms], note: Note) -> tuple[DataTerms, ...]:
-    """Return a job's `own` terms, followed by those of the model in the folder `base`. Raises UnsupportedModelError."""
+    """Return the licenses and consent statements that apply to a model which is trained further on new data.
+
+    Args:
+        base: The folder of the model from which training starts. If Hydra exported it, it may have earlier terms.
+        own: The terms of the new data, which come first in the result.
+        note: Receives a warning if the base model has learned from a campaign's data.
+
+    Raises:
+        UnsupportedModelError: The base model's file of terms is damaged.
+    """
     file = base / FILE
     if not file.is_file():
         return tuple(own)

@@ -1,7 +1,8 @@
-"""The section of a model card that runs an exported transformers model without Hydra.
+"""Assemble the Python code with which people run an export without Hydra. The model card and `predict.py` hold it.
 
-Its `predict` prepares an input as the job did, which a default pipeline does not: that reads texts beyond the job's
-limit, and discards a photo's transparency. No text of the sponsor enters the code.
+The code defines a function `predict`, which prepares an input as the job did. A default transformers pipeline does not:
+it reads texts beyond the job's limit, and discards a photo's transparency. People run this code, so it consists only of
+fixed pieces, and no text from the job's sponsor enters it.
 """
 
 from importlib import resources

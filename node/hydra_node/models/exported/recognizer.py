@@ -15,7 +15,7 @@ FRAME = RATE // 100  # the samples of 10 ms
 
 
 def read_sound(path: str) -> Any:
-    """Return the sound of a file as one channel of float32 samples at RATE."""
+    """Decode an audio file to one channel of float32 samples at 16 kHz. Raises ValueError if it holds no sound."""
     resampler = av.AudioResampler("flt", rate=RATE)
     parts = []
     with av.open(str(path)) as file:
@@ -28,9 +28,13 @@ def read_sound(path: str) -> Any:
 
 
 def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
-    """Cut a long recording into pieces like the clips that the model was trained on, and drop long silences.
+    """Cut a long recording at its pauses into pieces like the clips that the model was trained on.
 
-    A model that has learned single sentences stops writing after about one. `lengths` is from its config.json.
+    A model that has learned single sentences stops writing after about one. Long silences are dropped.
+
+    Args:
+        sound: One channel of samples at 16 kHz.
+        lengths: The lengths of the training clips, as `clip_lengths` in the model's config.json has them.
     """
     # Longer speech is cut even without a pause. It must fit Whisper's 30 s, and at a usual pace its 448 tokens.
     most_frames = 100 * min(2 * lengths["longest_seconds"], 29, 500 / lengths["tokens_per_second"])
@@ -65,12 +69,21 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
 
 
 def token_limit(piece: Any, lengths: dict[str, float]) -> int:
-    """Return the most tokens that a piece of sound can need. The limit ends a model that repeats itself."""
+    """Return the most tokens to generate for a `piece` of sound, which stops a model that keeps repeating itself.
+
+    `lengths` is `clip_lengths` from the model's config.json.
+    """
     return min(440, 16 + round(lengths["tokens_per_second"] * len(piece) / RATE))
 
 
 def transcribe(model: Any, processor: Any, sounds: Sequence[Any]) -> list[str]:
-    """Return the transcript of each of the `sounds`, given a transformers model and its processor."""
+    """Transcribe recordings of any length with a fine-tuned Whisper model, and return one text for each.
+
+    Args:
+        model: The exported model, as transformers loads it.
+        processor: The model's processor.
+        sounds: The recordings, each as one channel of float32 samples at 16 kHz.
+    """
     lengths = model.config.clip_lengths
     groups = [split_at_pauses(sound, lengths) for sound in sounds]
     pieces = sorted((piece for group in groups for piece in group), key=len)

@@ -1,6 +1,7 @@
-"""The script `predict.py` of an export, which runs the code of the model's card from a shell.
+"""Write the script `predict.py` of an exported model, which runs the model from a shell.
 
-A stranger may have written the recipe. As on the card, it only selects among fixed pieces of code.
+The script holds the same code as the model card. The job's recipe may come from an untrusted sponsor, so it only
+selects among fixed pieces of code.
 """
 
 import os
@@ -66,9 +67,12 @@ _BY_TASK = {
 
 
 def write_script(folder: Path, recipe: Recipe, baseline_method: BaselineMethod | None = None) -> None:
-    """Add the script to an export, which holds a baseline if `baseline_method` is given, and otherwise a trained one.
+    """Write `predict.py` into an exported model's folder. A sponsor's own module gets none, since Hydra lacks its code.
 
-    A sponsor's own module gets no script, since only its author has the code.
+    Args:
+        folder: The export.
+        recipe: The recipe of the job's model, which determines the script's arguments.
+        baseline_method: The kind of baseline, if the export holds the baseline instead of the trained model.
     """
     if not isinstance(recipe, NetworkRecipe | TransformersRecipe):
         return
@@ -84,14 +88,14 @@ def write_script(folder: Path, recipe: Recipe, baseline_method: BaselineMethod |
 
 
 def script_placeholders(folder: Path) -> list[str]:
-    """Return what the script of the export in `folder` takes, such as ["RECORDING"], or [] if there is no script."""
+    """Return the names of the arguments of an export's `predict.py`, such as ["RECORDING"], or [] without a script."""
     script = folder / SCRIPT_FILE
     synopsis = script.read_text(encoding="utf-8").splitlines()[0] if script.exists() else ""
     return synopsis.partition(SCRIPT_FILE)[2].split()
 
 
 def script_command(folder: Path, sample: Path | None = None) -> str:
-    """Return the command that runs an export's script, on the file `sample` or else on a placeholder such as TEXT."""
+    """Return the shell command that runs an export's `predict.py` on the file `sample`, or else on a placeholder."""
     script = folder / SCRIPT_FILE
     arguments = [_shorten(sample)] if sample else script_placeholders(folder)
     python = Path(sys.executable)  # noqa: TID251  a script does not import from the current directory

@@ -1,8 +1,8 @@
 """Run an exported `mlp` or `cnn`, or the baseline that was exported in its place, with NumPy.
 
 Hydra copies this module's code into the model's card and `predict.py`, so the module must not import anything from
-Hydra. People run that code, and a stranger may have named the columns and classes. So all names come from the file
-that `usage.write_description` writes. Cells become features as they do in `datasets.features`.
+Hydra. People run that code, and an untrusted sponsor may have named the columns and classes. So all names come from the
+JSON file that `weights.write_description` writes. Cells become features as they do in `datasets.features`.
 """
 
 import json
@@ -22,7 +22,7 @@ LEAF = -1  # in place of the feature that a tree's node compares
 
 
 def read_table(path: Any) -> Any:
-    """Read a CSV file as texts, which keeps cells such as 007 and NA as they are."""
+    """Read a CSV file into a DataFrame of strings, which keeps cells such as 007 and NA as they are."""
     import pandas as pd
 
     separator = max(",\t;|", key=lambda each: pd.read_csv(path, sep=each, nrows=0).shape[1])
@@ -32,12 +32,15 @@ def read_table(path: Any) -> Any:
 
 
 def to_texts(cells: Any) -> list[str]:
-    """Return the cells of a pandas column as texts, in which a gap is empty."""
+    """Return the cells of a pandas column as stripped, Unicode-normalized strings. A missing cell becomes ""."""
     return [unicodedata.normalize("NFC", str(cell).strip()) for cell in cells.astype(object).where(cells.notna(), "")]
 
 
 def encode_numbers(cells: Any, column: dict[str, Any]) -> Any:
-    """Standardize numbers. A gap counts as the mean, and has a feature of its own if training had gaps."""
+    """Return the standardized features (rows, 1 or 2) of a column of numbers. A missing number counts as the mean.
+
+    If the training data had missing values in this column, a second feature marks them.
+    """
     texts = ["nan" if text in column["gaps"] else text for text in to_texts(cells)]
     like_thousands = [re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}(\.\d*)?", text) for text in texts if "," in text]
     if like_thousands and all(like_thousands) and cells.attrs.get("sep") != ";":
@@ -48,7 +51,7 @@ def encode_numbers(cells: Any, column: dict[str, Any]) -> Any:
 
 
 def encode_categories(cells: Any, column: dict[str, Any]) -> Any:
-    """Return one feature for each category. An unknown name counts as a gap, for which all of them are 0."""
+    """One-hot encode a column of categories as (rows, categories). A missing or unknown name gives only zeros."""
     texts = to_texts(cells)
     unknown = [text for text in texts if text not in column["indices"] and text not in column["gaps"]]
     if unknown:
@@ -58,13 +61,16 @@ def encode_categories(cells: Any, column: dict[str, Any]) -> Any:
 
 
 def encode_arrays(cells: Any, column: dict[str, Any]) -> Any:
-    """Scale arrays of the column's shape."""
+    """Stack a column's arrays into (rows, *shape), and normalize them with the mean and scale used in training."""
     arrays = np.array(cells.tolist(), np.float32).reshape(len(cells), *column["shape"])
     return (arrays - column["mean"]) / column["scale"]
 
 
 def encode_photos(files: Any, column: dict[str, Any]) -> Any:
-    """Return the pixels (photos, channels, height, width). For HEIC files, first call pi_heif.register_heif_opener."""
+    """Load and resize photos, and return their pixels (photos, channels, height, width) between 0 and 1.
+
+    For HEIC files, first call `pi_heif.register_heif_opener`.
+    """
     height, width, *channels = column["shape"]
     photos = []
     for file in files:
@@ -115,14 +121,17 @@ def apply_layer(values: Any, weight: Any, bias: Any) -> Any:
 
 
 class Predictor(NamedTuple):
-    """A model's `description`, with its columns, layers and classes, and the `arrays` of its weights."""
+    """An exported small model that predicts with NumPy. Create it with `load`, and then call `predict`.
+
+    `description` lists the model's columns, layers and classes, and `arrays` holds its weights by name.
+    """
 
     description: dict[str, Any]
     arrays: dict[str, Any]
 
     @classmethod
     def load(cls, folder: str) -> Self:
-        """Read an exported folder."""
+        """Load the model in an exported folder."""
         description = json.loads(Path(folder, DESCRIPTION_FILE).read_bytes())
         return cls(description, load_file(Path(folder, description["weights"])))
 
@@ -150,7 +159,7 @@ class Predictor(NamedTuple):
         return result
 
     def to_table(self, rows: Any) -> Any:
-        """Return the argument of `predict` as a DataFrame."""
+        """Convert any input that `predict` accepts, such as a CSV file's path or a list of dicts, to a DataFrame."""
         import pandas as pd
 
         first, *others = self.description["columns"]
@@ -179,7 +188,7 @@ class Predictor(NamedTuple):
         return np.concatenate(parts, axis=1, dtype=np.float32)
 
     def score(self, features: Any) -> Any:
-        """Return a score for each class, or one unscaled number, of shape (rows, outputs)."""
+        """Run the model on encoded `features`, and return (rows, outputs): a logit for each class, or one number."""
         arrays = self.arrays
         if "root" in arrays:
             return sum_trees(arrays, features)

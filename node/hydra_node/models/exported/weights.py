@@ -1,4 +1,4 @@
-"""Read the weights and the recipe of an exported `mlp` or `cnn`, which a stranger may have written."""
+"""Validate and describe the weights of an exported `mlp` or `cnn`, which may come from an untrusted sponsor."""
 
 import json
 import math
@@ -32,10 +32,12 @@ Shapes = dict[str, tuple[int, ...]]
 
 
 def read_network(folder: Path) -> tuple[NetworkRecipe, dict[str, NDArray[Any]]]:
-    """Read an exported folder. No memory is allocated for sizes that only the recipe claims.
+    """Return the recipe and the state dict of an exported `mlp` or `cnn`, after checking that they fit each other.
+
+    No memory is allocated for sizes that only the recipe claims.
 
     Raises:
-        HydraError: The file holds another kind of model, or its tensors do not fit its recipe.
+        HydraError: The folder holds another kind of model, or its tensors do not fit its recipe.
     """
     tensors, metadata = serialization.load((folder / WEIGHTS_FILE).read_bytes())
     recipe = decode_recipe(metadata[RECIPE_KEY].encode()) if RECIPE_KEY in metadata else None
@@ -50,7 +52,9 @@ def read_network(folder: Path) -> tuple[NetworkRecipe, dict[str, NDArray[Any]]]:
 
 
 def write_description(folder: Path, recipe: NetworkRecipe) -> None:
-    """Add the file from which `small_model` learns a model's columns, layers and classes to the model's folder.
+    """Write `small_model.json` into an exported `mlp`, `cnn` or baseline, which lists its columns, layers and classes.
+
+    The export's `predict.py` reads that file.
 
     Raises:
         HydraError: The folder holds a network whose tensors do not fit its recipe.
@@ -71,7 +75,7 @@ def write_description(folder: Path, recipe: NetworkRecipe) -> None:
 
 
 def _describe_input(column: Column) -> dict[str, Any]:
-    """Return a column's fields, the spellings of its `gaps`, and the `indices` of its categories by their spellings."""
+    """Return a column's fields, the spellings of a missing value as `gaps`, and its categories' `indices` by name."""
     indices = values.index_spellings(column.names)
     for index, category in enumerate(column.names):
         as_float = f"{category}.0"  # pandas turns whole numbers into floats if their column has a gap
@@ -81,7 +85,11 @@ def _describe_input(column: Column) -> dict[str, Any]:
 
 
 def count_outputs(recipe: NetworkRecipe) -> int:
-    """Return the number of classes, or 1 for regression. Raises InvalidRequestError if the label is of another kind."""
+    """Return the number of outputs of a built-in network: one for each class, or 1 for regression.
+
+    Raises:
+        InvalidRequestError: The recipe has no label of the kind that its network needs.
+    """
     label = label_column(recipe.columns, "number" if recipe.output_scaling else "category")
     return 1 if label.kind == "number" else len(class_names(recipe.columns))
 

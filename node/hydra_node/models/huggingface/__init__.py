@@ -1,5 +1,8 @@
-"""Models of the transformers library.
+"""Fine-tune and export models of the transformers library.
 
-Start with `finetuning.draft`, which turns a `base_model` and the rows of one of the `tasks` into the draft of a job.
-An export takes its weights from `rebuilding`, and its tokenizer from `processor_files`.
+Start with `finetuning.draft`, which prepares a job. It loads a `base_model`, decides on its `classification_head`, and
+has one of the `tasks` preprocess the rows. `warm_start` fits a classifier's output layer with a `linear_probe`, and
+`trainable_tokens` lets a language model learn its special tokens. `export_check` rehearses the export in advance.
+
+After training, `rebuilding` merges and writes the weights, and `processor_files` writes the tokenizer and the settings.
 """

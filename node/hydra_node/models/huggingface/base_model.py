@@ -1,4 +1,4 @@
-"""Download a transformers model, give it a head for a task, and choose which of its weights a job trains."""
+"""Download and load a pretrained transformers model for a task, and choose which of its weights a job trains."""
 
 import copy
 import math
@@ -28,24 +28,27 @@ _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safete
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 DEFAULT_LORA_RANK = 8
 SPEECH_LORA_RANK = 16
-"""A new language is more to learn than a new task in a known one."""
+"""The default LoRA rank for Whisper. It is higher, since a new language is more to learn than a new task."""
 SMALL_MODEL = 5_000_000
-"""Parameters up to which exchanging all of them is cheap."""
+"""The number of parameters up to which a job trains all weights by default, because sending them is cheap."""
 MAX_WIDENED_BYTES = 1 << 29
-"""A larger checkpoint stays in its 16 bits, mapped from its files. torch then widens a weight for each use."""
+"""The largest checkpoint that is converted to float32 on loading. A larger one stays in 16 bits, mapped from disk."""
 _HALF_TYPES = {"BF16": torch.bfloat16, "F16": torch.float16}
 
 
 def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[Path, dict[str, str]]:
-    """Return the folder of a model and its provenance fields.
+    """Find or download a transformers model, and check that its folder is safe to load.
 
     Args:
         source: A folder, or a Hugging Face Hub name with an optional `@revision`, which is downloaded.
         note: Receives progress messages.
         allow_untrained: Whether to accept a local folder that has a config and no weights in any format.
 
+    Returns:
+        The model's folder, and where it comes from: its "model" name and, if known, "revision" and "model_license".
+
     Raises:
-        UnsupportedModelError: The model does not exist or has no safetensors weights.
+        UnsupportedModelError: The model does not exist, has no safetensors weights, or links to files elsewhere.
     """
     folder = Path(source).expanduser()
     if folder.exists():
@@ -91,7 +94,7 @@ def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
 
 
 def is_untrained(folder: Path) -> bool:
-    """Return whether a folder describes a model without holding its weights."""
+    """Return whether a model's folder has a config but no weights, so that the model trains from scratch."""
     return (folder / "config.json").is_file() and not any(path.suffix in _WEIGHT_SUFFIXES for path in folder.rglob("*"))
 
 
@@ -112,7 +115,10 @@ def _stored_tensors(folder: Path) -> Iterator[tuple[str, Any]]:
 
 
 def _refuse_outside_links(folder: Path) -> None:
-    """A cloned repository can link to any local file, which the job would publish as a template or a vocabulary."""
+    """Raise UnsupportedModelError if a file in a model's folder is a link to somewhere else.
+
+    A cloned repository can link to any local file, which the job would publish as a template or a vocabulary.
+    """
     roots = [folder, folder.parents[1] / "blobs"] if folder.parent.name == "snapshots" else [folder]  # the hub's cache
     for path in (*folder.glob("[!.]*"), *folder.glob("[!.]*/*")):
         if not any(map(path.resolve().is_relative_to, roots)):
@@ -123,7 +129,11 @@ def _refuse_outside_links(folder: Path) -> None:
 
 
 def read_config(folder: Path) -> Any:
-    """Return a model's config. Raises UnsupportedModelError if it is invalid, or of a kind that never works."""
+    """Return the transformers config of the model in `folder`.
+
+    Raises:
+        UnsupportedModelError: The config is invalid, or Hydra cannot train such a model, such as a mixture of experts.
+    """
     config = parse_config((folder / "config.json").read_bytes())
     speech_models = (
         transformers.MODEL_FOR_SPEECH_SEQ_2_SEQ_MAPPING,
@@ -153,7 +163,7 @@ def read_config(folder: Path) -> Any:
 
 
 def _has_experts(config: Any) -> bool:
-    """Go by the layers, because the configs of several dense models also have a number of experts."""
+    """Return whether a model is a mixture of experts. The layers decide, as some dense configs count experts too."""
     if "expert" not in config.to_json_string(use_diff=False) or type(config) not in transformers.MODEL_MAPPING:
         return False
     with library_errors("build the model"):
@@ -162,7 +172,9 @@ def _has_experts(config: Any) -> bool:
 
 
 def architecture(task: Task, config: Any) -> Any:
-    """Return the transformers class for a task and config. Raises UnsupportedModelError."""
+    """Return the transformers model class that a `config` has for a `task`. Raises UnsupportedModelError if it has
+    none.
+    """
     if type(config) not in _classes(task):
         is_multimodal = type(config) in transformers.MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING
         kind = " are vision-language models, and" if is_multimodal else ""
@@ -183,11 +195,16 @@ def _classes(task: Task) -> Any:
 
 
 def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
-    """Load a model with a head for the task. Whatever is random is the same on every machine.
+    """Load a transformers model for a task. Any new weights are initialized from `seed`, alike on every machine.
 
     The model is in float32, unless its checkpoint is large and has 16 bits. No stored weight is rounded.
 
-    A classifier gets an output for each of `labels`; see `classification_head.plan_outputs`.
+    Args:
+        folder: The model's files. Without weights, the whole model is initialized at random.
+        task: What the model will learn.
+        labels: A classifier's classes; see `classification_head.plan_outputs`. If empty, the model keeps its own.
+        seed: The job's seed.
+        note: Receives messages for the sponsor.
 
     Raises:
         UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
@@ -225,11 +242,13 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
         if dtype is not torch.float32:
             _restore_other_types(model, folder, dtype)
         if not head.is_unchanged:
-            # A head for other classes may happen to have the right shape.
+            # An output layer for other classes may happen to have the right shape.
             output = output_layer(model)
             nn.init.normal_(output.weight, std=0.02)
             if output.bias is not None:
                 nn.init.zeros_(output.bias)
+    # transformers initializes missing weights at random and only warns. That is intended for a classification head
+    # alone.
     fresh = {*info["missing_keys"], *(key[0] for key in info["mismatched_keys"])}
     backbone = f"{model.base_model_prefix}." if labels else ""
     lost = sorted(name for name in fresh if name.startswith(backbone) and ".pooler." not in name)
@@ -256,6 +275,7 @@ def _common_ending(first: str, second: str) -> int:
 
 
 def _check_direction(config: Any, task: Task) -> None:
+    """Raise UnsupportedModelError if the model cannot do the task at all, such as an encoder that should write text."""
     remedy = "choose another --model; to classify, name the column with --label"
     if config.model_type == "whisper" and task is not Task.TRANSCRIPTION:
         raise UnsupportedModelError(
@@ -278,7 +298,7 @@ def output_layer(model: Any) -> Any:
 
 
 def choose_lora_rank(model: Any) -> int:
-    """Return the LoRA rank for a pretrained model, or 0 if it is small or mostly convolutional."""
+    """Return the default LoRA rank for a pretrained model, or 0 (no LoRA) if it is small or mostly convolutional."""
 
     def weights_in(*kinds: type[nn.Module]) -> int:
         layers = [layer for layer in backbone_of(model).modules() if isinstance(layer, kinds)]
@@ -290,19 +310,22 @@ def choose_lora_rank(model: Any) -> int:
 
 
 def backbone_of(model: Any) -> Any:
-    """Return a model without its head. CLIP's and SigLIP's classifiers name themselves as their `base_model`."""
+    """Return the part of a transformers model before its classification head or language-modeling head."""
+    # CLIP's and SigLIP's classifiers name themselves as their `base_model`.
     if model.base_model is model:
         return getattr(model, "vision_model", model)
     return model.base_model
 
 
 def backbone_parameters(model: Any) -> set[nn.Parameter]:
-    """Return the parameters, with any adapters, that are not part of a model's head or pooler."""
+    """Return a model's parameters, with any adapters, except those of its pooler and its classification or output
+    layers.
+    """
     return {each for name, each in backbone_of(model).named_parameters() if not name.startswith("pooler.")}
 
 
 def freeze_hidden_head(model: Any) -> None:
-    """Freeze the layers between the backbone and a fitted output layer.
+    """Freeze the layers of a classification head that lie between the backbone and the already fitted output layer.
 
     The fitted weights are large, and amplify every change to these layers so much that a few steps would undo the fit.
     """
@@ -312,14 +335,14 @@ def freeze_hidden_head(model: Any) -> None:
 
 
 def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
-    """Freeze what a job does not train, add its adapters, and return the model to train.
+    """Freeze the weights that a job does not train, add any LoRA adapters, and return the model to train.
 
     LoRA (Hu et al. 2021, arXiv 2106.09685) adapts every linear layer of the backbone with alpha = 2 * rank. A
-    classifier's head, including its pooler, is trained too. Whatever is trained becomes float32.
+    classification head, including its pooler, is trained too. Whatever is trained becomes float32.
 
     Args:
-        model: A transformers model; modified in place.
-        recipe: The sponsor's choice of LoRA or the head alone.
+        model: A transformers model, which is modified in place.
+        recipe: The sponsor's choice of LoRA, only the classification head, or all weights.
 
     Raises:
         UnsupportedModelError: The model has no layer that LoRA can adapt.

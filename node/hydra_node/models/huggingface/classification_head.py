@@ -1,4 +1,4 @@
-"""Decide which outputs a classifier has in a job: those of its saved head, or new ones."""
+"""Decide whether a pretrained classifier keeps its classification head for a job's classes, or gets a new one."""
 
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -9,18 +9,18 @@ from hydra_node.system.terminal import pluralize
 
 
 class ClassifierOutputs(NamedTuple):
-    """The names of a model's outputs: those of its `saved` head, and the `outputs` that it has in the job."""
+    """The classes of a classifier: those that its `saved` classification head has, and its `outputs` in the job."""
 
     saved: tuple[str, ...]
     outputs: tuple[str, ...]
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether the job uses the saved head as it is."""
+        """Whether the job keeps the saved classification head, instead of training a new one."""
         return self.outputs == self.saved
 
     def describe(self) -> str:
-        """Tell the sponsor what becomes of the saved head."""
+        """Return a line that tells the sponsor whether the classification head is kept or replaced."""
         if not self.is_unchanged:
             replaced = f", instead of the one for {abbreviate(self.saved)}" if self.saved else ""
             return f"new head with {pluralize(len(self.outputs), 'output')}{replaced}"
@@ -28,10 +28,10 @@ class ClassifierOutputs(NamedTuple):
 
 
 def plan_outputs(config: Any, task: Task, labels: Sequence[str]) -> ClassifierOutputs:
-    """Match the `labels` of a job's data by name with the outputs in a saved model's config.
+    """Decide which classes a classifier has in a job, by comparing the data's `labels` with those in its `config`.
 
-    If the model knows all labels, it keeps its head, with the outputs that the data lacks. Otherwise it gets a new head
-    for only the data's labels, which `warm_start` fits.
+    If the saved model knows all labels by name, it keeps its classification head, including the classes that the data
+    lacks. Otherwise it gets a new one for only the data's labels.
     """
     saved = _saved_outputs(config, task)
     knows_all = set(labels) <= set(saved)

@@ -1,4 +1,4 @@
-"""Rehearse the export of everything but the weights, so that nobody pays for a model that would not load."""
+"""Rehearse the export of everything but the weights, so that nobody pays to train a model that would not load."""
 
 import copy
 from collections import Counter
@@ -23,7 +23,7 @@ _CHECKED_ROWS = 8
 
 
 def check_export(files: Mapping[str, bytes], preprocessor: Preprocessor, data: DatasetReader, rows: Indices) -> None:
-    """Export a draft's `files`, load them with plain transformers, and require the same samples for some rows.
+    """Check that a job's config and tokenizer or processor can be saved and loaded again, and then encode rows alike.
 
     Args:
         files: The result of `processor_files.collect`.

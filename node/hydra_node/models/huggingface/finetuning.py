@@ -1,4 +1,4 @@
-"""The draft of a job that trains a transformers model."""
+"""Prepare a job that fine-tunes a transformers model, or trains one from scratch. `draft` tells the whole story."""
 
 import pkgutil
 from collections import Counter
@@ -49,16 +49,16 @@ def draft(
     *,
     is_default: bool = False,
 ) -> Draft:
-    """Load a model, give it a head for its task, and store the preprocessed rows that the job needs.
+    """Prepare a job on a transformers model: load the model for its task, and preprocess and store the rows it needs.
 
     The model trains in eval mode: dropout is off, and batch normalization keeps its statistics.
 
     Args:
-        ipfs: The sponsor's node.
-        source: A folder or a hub name.
+        ipfs: The node that stores the preprocessed samples.
+        source: The model's folder, or its name on the Hugging Face Hub.
         data: The source dataset.
         options: The sponsor's choices.
-        note: Receives progress, decisions and changes to the data.
+        note: Receives messages for the sponsor about progress, decisions and changes to the data.
         is_default: Whether Hydra has chosen the model. A classifier that cannot read the texts' script is then no
             error, because the job can export character n-grams instead.
 
@@ -75,7 +75,7 @@ def draft(
         # Each clip is a micro-batch that outlasts a round trip, so browsers need no larger batch and no lower rank.
         options = replace(options, browsers=False)
 
-    # Load the model with a head for the task, and decide which weights to train.
+    # Load the model for the task, and decide which weights to train.
     names = () if task.generates else class_names(data.columns)
     model = base_model.load(folder, task, names, options.seed, note)
     options = options if from_scratch else _with_default_adapters(options, model, note)
@@ -173,7 +173,7 @@ def _fit_output_layer(
 
 
 def preprocessor_of(task: Task) -> type[Preprocessor]:
-    """Return the class that turns a task's rows into samples."""
+    """Return the `Preprocessor` subclass that turns dataset rows into training samples for a task."""
     task_class: type[Preprocessor] = pkgutil.resolve_name(f"{tasks.__name__}.{task.traits.preprocessor}")
     return task_class
 

@@ -1,4 +1,4 @@
-"""Linear classifiers on the features of a frozen model, fitted with scikit-learn."""
+"""Fit linear classifiers on the features of a frozen model with scikit-learn, which is known as linear probing."""
 
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -18,14 +18,17 @@ INVERSE_PENALTIES = (1, 10, 100, 1000)  # scikit-learn's C, for features whose v
 FOLDS = 5
 ENOUGH_TUNING_SAMPLES = 400  # after which the remaining folds are skipped
 TEMPERATURE = 3.0
-"""Divides the fitted scores, which changes no prediction. A layer that is already sure of its training samples sends
-almost no gradient into the model, whose features then stay as they are (Tomihari and Sato 2024, arXiv 2405.16747)."""
+"""The divisor of a fitted output layer's logits before fine-tuning, which changes no prediction.
+
+A layer that is already sure of its training samples sends almost no gradient into the model, whose features then stay
+as they are (Tomihari and Sato 2024, arXiv 2405.16747).
+"""
 FEATURE_NOISE = 0.03
 """The relative error of its inputs that an output layer must tolerate. Rounding and the first steps both cause some."""
 
 
 class LinearLayer(NamedTuple):
-    """A `weight` of shape (classes, features), and a `bias` of shape (classes,)."""
+    """A linear classifier in NumPy, with a `weight` of shape (classes, features) and a `bias` of shape (classes,)."""
 
     weight: Floats
     bias: Floats
@@ -36,7 +39,13 @@ class LinearLayer(NamedTuple):
 
 
 class LinearProbe(NamedTuple):
-    """A logistic regression, its cross-validated `loss` in nats, and the `inverse_penalty` that gave that loss."""
+    """A logistic regression that was fitted on a frozen model's features.
+
+    Attributes:
+        layer: The fitted weights.
+        loss: The cross-validated cross-entropy, in nats.
+        inverse_penalty: The regularization, as scikit-learn's `C`, that gave the lowest such loss.
+    """
 
     layer: LinearLayer
     loss: float
@@ -44,7 +53,7 @@ class LinearProbe(NamedTuple):
 
 
 def fit_probe(features: Floats, labels: Indices, classes: int) -> LinearProbe:
-    """Fit a logistic regression, with the penalty that predicts held-out samples best.
+    """Fit a logistic regression on a frozen model's features, and choose its L2 penalty by cross-validation.
 
     Args:
         features: Shape (N, features), where N is at least FOLDS.
@@ -72,10 +81,10 @@ def fit_probe(features: Floats, labels: Indices, classes: int) -> LinearProbe:
 
 
 def distill(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
-    """Return the layer that maps `features` (N, features) closest to `logits` (N, classes), by ridge regression.
+    """Fit a linear layer that maps `features` (N, features) to another classifier's `logits` (N, classes).
 
-    Another classifier's scores say much more about each sample than its label does (Ba and Caruana 2014, arXiv
-    1312.6184), so this needs fewer samples than a logistic regression on the same features.
+    The fit is a ridge regression. Logits say much more about each sample than its label does (Ba and Caruana 2014,
+    arXiv 1312.6184), so this needs fewer samples than a logistic regression on the same features.
     """
     features = features.astype(np.float64)
     # A penalty has the effect of noise in the inputs. Some models give nearly the same features for all samples, and
@@ -86,7 +95,11 @@ def distill(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
 
 
 def fit_logistic(features: Floats, labels: Indices, classes: int, inverse_penalty: float) -> LinearLayer:
-    """Fit a logistic regression with a given penalty. See `fit_probe` for the other arguments."""
+    """Fit a logistic regression from `features` (N, features) to the class indices `labels` (N,).
+
+    The result has one output for each of `classes`, even for those that `labels` lacks. `inverse_penalty` is
+    scikit-learn's `C`, for features that are scaled to a total variance of 1.
+    """
     center = features.mean(axis=0)
     scale = np.sqrt(features.var(axis=0).sum()) or 1.0
     # One faint, average sample of every class gives a finite, low score to the classes that do not occur.

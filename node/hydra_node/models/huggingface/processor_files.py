@@ -1,7 +1,8 @@
-"""The files of a model besides its weights: `collect` them for a job's program, and `write` them into an export.
+"""Save a model's config, tokenizer and other settings with a job (`collect`), and put them into its export (`write`).
 
-The machine that planned a job has already run its tokenizer and chat template, and gets them back unchanged. Any other
-gets only what cannot name code or a path, and must trust the sponsor before it can use a chat template.
+These files can name code or paths, and a chat template is itself a program. The machine that planned the job has
+already run them, and gets them back unchanged. Any other machine gets only the settings that can name no code and no
+path, and its user must trust the sponsor before using the chat template.
 """
 
 import json
@@ -38,7 +39,10 @@ _log = logging.getLogger(__name__)
 
 
 def collect(model: Any, processor: Any) -> dict[str, bytes]:
-    """Return what `save_pretrained` writes besides the weights, by name, without paths or references to code."""
+    """Return the files that `save_pretrained` writes for a model's config and its tokenizer or processor, by name.
+
+    The weights are not included, and settings that name local paths or code are removed.
+    """
     if hasattr(processor, "backend_tokenizer"):
         processor.backend_tokenizer.no_truncation()  # or the file would depend on the length of the last row
     with filesystem.scratch_folder("hydra-") as folder:
@@ -59,16 +63,20 @@ def collect(model: Any, processor: Any) -> dict[str, bytes]:
 
 
 def _parts(processor: Any) -> list[Any]:
-    """Saved as a whole, a processor of speech would nest its settings in a file that an export does not keep."""
+    """Return the parts of a processor to save one by one.
+
+    Saved as a whole, Whisper's processor would nest its settings in a file that an export does not keep.
+    """
     if hasattr(processor, "feature_extractor"):
         return [processor.feature_extractor, processor.tokenizer]
     return [processor]
 
 
 def write(files: Mapping[str, bytes], folder: Path, *, is_own: bool) -> None:
-    """Write a program's `files`, except for config.json, into `folder`, and warn of what is left out.
+    """Write a job's tokenizer and settings `files` into an export's `folder`, and log what is left out as unsafe.
 
-    Unless the job `is_own`, this parses a stranger's tokenizer, and must be called in a sandbox.
+    config.json is not written. Unless this machine planned the job (`is_own`), the files are untrusted and get parsed,
+    so the call belongs in a sandbox.
     """
     if "tokenizer.json" in files and not is_own:
         tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])  # it fails if a path stands for the vocabulary
@@ -88,6 +96,8 @@ def write(files: Mapping[str, bytes], folder: Path, *, is_own: bool) -> None:
 
 
 def _harmless(file: str, settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of an untrusted `file` that can name no code and no path."""
+
     def is_harmless(name: str, value: object) -> bool:
         if _NEVER_KEPT.fullmatch(name):
             return value is None

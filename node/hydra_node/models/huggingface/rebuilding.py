@@ -1,7 +1,8 @@
-"""Turn the tensors of a job back into a folder that transformers loads, with data but no code or paths of a sponsor.
+"""Turn a job's trained tensors back into a folder that transformers loads, without any code or paths of the sponsor.
 
-The model is never in memory. transformers and peft build a skeleton, whose weights take no space. It shows that the
-tensors match the config, and which adapter belongs to which of them. Each tensor is then read, merged and written.
+The whole model is never in memory. transformers and peft build a *skeleton*, a model whose weights take no space. It
+shows that the tensors match the config, and which LoRA adapter belongs to which tensor. Each tensor is then read,
+merged with its adapter and written.
 """
 
 import math

@@ -50,7 +50,10 @@ class _ChangedRows(nn.Module):
 
 
 def make_trainable(model: Any, tokens: Sequence[int]) -> None:
-    """Let a language model learn the output rows of `tokens`, and with them any embeddings that are tied to them."""
+    """Make the output layer's rows for some token IDs trainable, in a language model whose other rows stay frozen.
+
+    The model is modified in place. If its input embeddings are tied to the output layer, they change with it.
+    """
     output = model.get_output_embeddings()
     embedding = model.get_input_embeddings()
     change = nn.Parameter(torch.zeros(len(tokens), output.weight.shape[1]))

@@ -1,7 +1,7 @@
-"""Start a classifier from the best that is free: an output layer that is fitted on the frozen model's features.
+"""Fit a classifier's output layer on the frozen model's features before fine-tuning begins.
 
 A random output layer takes most of a short job to learn, and meanwhile its gradients distort the pretrained features
-(Kumar et al. 2022, arXiv 2202.10054). The same pass over the data gives the embeddings for the baseline.
+(Kumar et al. 2022, arXiv 2202.10054). The same pass over the data gives the embeddings for the job's baseline.
 """
 
 import contextlib
@@ -49,7 +49,7 @@ class _CannotFitError(Exception):
 
 
 class FrozenOutputs(NamedTuple):
-    """What a classifier computes for N samples.
+    """The inner values that a pretrained classifier computes for N samples before fine-tuning, and their labels.
 
     Attributes:
         embeddings: The mean of the last hidden state over tokens or positions, of shape (N, width).
@@ -65,7 +65,7 @@ class FrozenOutputs(NamedTuple):
 def warm_start(
     model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, keeps_head: bool
 ) -> FrozenEmbeddings | None:
-    """Fit a classifier's output layer in place, on training samples only.
+    """Initialize a classifier's output layer in place, by a linear fit on the frozen model's features of training rows.
 
     Args:
         model: The transformers model inside `drafted.module`.
@@ -128,7 +128,7 @@ def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices
 
 
 def _best_scores(train: FrozenOutputs, baseline: LinearProbe) -> Floats:
-    """Return the scores of the better probe: usually the baseline for texts, and one on the features for photos."""
+    """Return the logits of the better of two linear probes: the one on the embeddings, or one on the layer's inputs."""
     direct = fit_probe(train.features, train.labels, classes=len(baseline.layer.bias))
     if direct.loss < baseline.loss:
         return direct.layer.logits(train.features)
@@ -177,6 +177,7 @@ def _batches(drafted: Draft, samples: SampleSource, rows: Indices) -> Iterator[t
 
 
 def _forward(model: Any, drafted: Draft, samples: Samples) -> FrozenOutputs:
+    """Run a classifier on one batch, and capture its hidden states with hooks, which works for every architecture."""
     length = max(MIN_LENGTH, int(samples.lengths_or_zeros().max()))
     batch = {}
     for feed in drafted.feeds:
@@ -216,7 +217,10 @@ def _select_features(seen: Mapping[str, Tensor]) -> Tensor:
 
 
 def average_positions(hidden: Tensor, lengths: Indices | None) -> Tensor:
-    """Reduce hidden states of shape (B, tokens, width) or (B, width, ...) to (B, width), without the padding."""
+    """Average a model's hidden states over tokens or pixels, to get one embedding (B, width) for each sample.
+
+    `hidden` has the shape (B, tokens, width) or (B, width, ...). With `lengths`, each text's padding is left out.
+    """
     if hidden.dim() != 3:
         return hidden.reshape(*hidden.shape[:2], -1).mean(dim=2)
     if lengths is None:

@@ -1,4 +1,12 @@
-"""What transformers models can learn. Each task is a `base.Preprocessor`, which a member of `recipe.Task` names.
+"""The tasks that transformers models can learn: how each turns dataset rows into samples, and what its loss is.
 
-Start with `labeling.TextClassification`. Tasks may import `draft`, `base_model` and the sponsor's layers below them.
+Each task is a subclass of `preprocessor.Preprocessor`, which a member of `recipe.Task` names. Start with
+`text_classification`, the simplest one.
+
+- `text_classification` and `language_modeling` share the tokenizer in `text`, and `readability` checks that it knows
+  the data's script. `chat` tokenizes conversations, and `chunked_loss` keeps the logits small.
+- `image_classification` classifies photos.
+- `transcription` trains `whisper` on the spectrograms from `audio_windows`.
+
+Both tasks that write text use `target_slots` to compute logits only for the tokens that count toward the loss.
 """

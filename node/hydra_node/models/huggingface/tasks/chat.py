@@ -1,4 +1,4 @@
-"""The tokens of a conversation, and which of them the assistant wrote, according to the model's chat template."""
+"""Turn dataset rows into chat messages, and tokenize them so that only the assistant's responses are learned."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -13,13 +13,13 @@ PLAIN_CHAT_TEMPLATE = (
     "{{ eos_token if message.role == 'assistant' else '\n' }}{% endfor %}"
     "{{ 'Assistant:\n' if add_generation_prompt }}"
 )
-"""For training a base model, which has no chat template, on conversations."""
+"""The chat template for a base model that has none of its own, but is trained on conversations."""
 PROBE = "\N{SECTION SIGN}hydra0probe"
 """A text that is put into a message to see where a template writes it."""
 
 
 class MaskedTokens(NamedTuple):
-    """Token IDs, and whether each counts toward the loss."""
+    """The token IDs of a text, and for each whether it is a target, meaning that it counts toward the loss."""
 
     ids: list[int]
     is_target: list[bool]
@@ -27,9 +27,13 @@ class MaskedTokens(NamedTuple):
 
 @dataclass(frozen=True)
 class Conversation:
-    """Messages that end with a response, and a transformers tokenizer.
+    """A conversation to be tokenized with a model's chat template, with the assistant's responses as training targets.
 
-    The first `context` messages are a prompt. Its responses, such as a wrong answer to correct, are not targets.
+    Attributes:
+        tokenizer: A transformers tokenizer that has a chat template.
+        messages: The messages, which end with a response of the assistant.
+        context: The number of first messages that are only a prompt. Responses among them, such as a wrong answer to
+            correct, do not count toward the loss.
     """
 
     tokenizer: Any
@@ -37,11 +41,11 @@ class Conversation:
     context: int = 0
 
     def text(self, **options: bool) -> str:
-        """Return what the template writes, given further `options` of `apply_chat_template`."""
+        """Return the conversation as the chat template formats it. `options` are passed to `apply_chat_template`."""
         return str(self._apply(tokenize=False, **options))
 
     def ids(self, **options: bool) -> list[int]:
-        """Like `text`, but return token IDs."""
+        """Return the token IDs of the formatted conversation. `options` are passed to `apply_chat_template`."""
         return list(self._apply(return_dict=False, **options))
 
     def first(self, count: int) -> "Conversation":
@@ -49,7 +53,11 @@ class Conversation:
         return replace(self, messages=self.messages[:count])
 
     def encode(self) -> Iterator[MaskedTokens]:
-        """Yield sequences in which each response is a target once. The last one is the whole conversation."""
+        """Yield tokenized training sequences, among which each of the assistant's responses is a target exactly once.
+
+        Usually there is one, the whole conversation. A response that the template rewrites once later messages follow
+        it gets a sequence of its own before that.
+        """
         whole = self.ids()
         is_target = [False] * len(whole)
         for turn in response_indices(self.messages, self.context):
@@ -91,7 +99,7 @@ def _common_length(left: list[int], right: list[int]) -> int:
 
 
 class Dialogue(NamedTuple):
-    """A row as messages.
+    """A dataset row as chat messages, divided into what a language model reads and what it learns to write.
 
     Attributes:
         prompt: The messages that the model only reads, even those of the assistant.
@@ -109,7 +117,10 @@ class Dialogue(NamedTuple):
 
 
 def to_dialogue(columns: Sequence[Column], row: Row) -> Dialogue:
-    """Return the system prompt, the earlier turns, the user's texts as one message, and then the response."""
+    """Convert a row of any supported layout, such as Alpaca's or ShareGPT's, to chat messages.
+
+    The order is the system prompt, any earlier turns, the row's prompt texts as one user message, and the response.
+    """
 
     def cells(role: Role, kind: str) -> list[Any]:
         return [row[column.name] for column in with_role(columns, role) if column.kind == kind]

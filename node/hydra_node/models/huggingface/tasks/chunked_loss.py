@@ -1,7 +1,7 @@
-"""The loss of a language model, for only the tokens that are targets, and a few hundred of them at a time.
+"""Compute a language model's loss only for the tokens that count, and for a few hundred of them at a time.
 
 Logits have a value for each token and each entry of the vocabulary: 620 MB for 1,024 tokens of Qwen, and the loss needs
-three such tensors at once. If they are computed in chunks, `recomputation` can keep all but one chunk out of memory.
+three such tensors at once. If they are computed in chunks, recomputation can keep all but one chunk out of memory.
 """
 
 import contextlib
@@ -15,10 +15,10 @@ from torch import Tensor, nn
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
 
 CHUNK_TOKENS = 256
-"""With fewer, quantizing the output layer again for each chunk would take a noticeable part of the time."""
+"""The tokens in a chunk. With fewer, quantizing the output layer again for each chunk would take noticeable time."""
 MAX_WHOLE_LOGITS = 1 << 24
 MAX_TARGET_SHARE = 0.9
-"""If more of a text's tokens are targets, picking them out saves nothing."""
+"""The share of a text's tokens that count toward the loss above which picking them out would save no time."""
 
 
 def next_token_loss(model: Any, tokens: Tensor, targets: Tensor, slots: int | None = None) -> dict[str, Tensor]:

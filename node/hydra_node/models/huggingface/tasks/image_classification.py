@@ -18,10 +18,10 @@ from hydra_node.models.options import InvalidRequestError
 
 
 class ImageClassification(Preprocessor):
-    """Gives a model the pixels that its image processor would.
+    """The task of predicting one class for each photo.
 
-    A photo is stored as the processor has resized and cropped it, with one byte for each value. The graph normalizes
-    those values.
+    A photo is stored as the model's image processor has resized and cropped it, with one byte for each value. The
+    traced graph normalizes those values, so the model receives the same input as from its processor.
     """
 
     def prepare(self) -> list[Feed]:

@@ -30,14 +30,23 @@ from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
 
 
 def language_loss(model: Any, batch: Batch, slots: TargetSlots | None = None) -> dict[str, Tensor]:
-    """Return each sample's loss of predicting `label[i + 1]` from `input[: i + 1]`, summed over its targets."""
+    """Return a causal language model's next-token cross-entropy for each sample, summed over its target tokens.
+
+    Args:
+        model: A transformers model, possibly with adapters.
+        batch: The token IDs under "input", and under "label" the same IDs, or IGNORE_INDEX where they do not count.
+        slots: Limits the tokens for which logits are computed. By default, they are computed for all.
+    """
     next_tokens = functional.pad(batch["label"][:, 1:], (0, 1), value=IGNORE_INDEX)
     count = slots.count(next_tokens.shape[1]) if slots else None
     return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens, count)
 
 
 class LanguageModeling(TextPreprocessor):
-    """Tokenizes plain text, prompts with completions, or conversations. Only the responses are targets."""
+    """The task of predicting the next token of plain texts, of completions to prompts, or of chat responses.
+
+    Prompts and the user's messages are read, but do not count toward the loss.
+    """
 
     def prepare(self) -> list[Feed]:
         used = [column for column in self.columns if column.role != "unused"]
@@ -126,6 +135,7 @@ class LanguageModeling(TextPreprocessor):
         return MaskedTokens(opening + ids, [False] * len(opening) + is_target)
 
     def _plain(self, text: str) -> Iterator[Row]:
+        """Yield the samples of a running text, which is cut into chunks of the maximum length."""
         ids = self._tokenize_document("", text).ids
         # Chunks overlap by one token, so that every token but the first is a target exactly once.
         for start in range(0, len(ids) - 1, self._max_length - 1):

@@ -1,4 +1,4 @@
-"""What every task provides: the samples of a row, their description as graph inputs, and a loss."""
+"""The base class of all tasks for transformers models."""
 
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -22,25 +22,27 @@ Batch = Mapping[str, Tensor]
 
 @dataclass
 class Preprocessor(ABC):
-    """Converts the sponsor's rows to the samples that a task trains on. `adapt` and `prepare` are called first.
+    """The base class of a training task, which turns dataset rows into samples and defines the loss on them.
+
+    A job calls `adapt`, `prepare`, `encode` for each row, and then `fit_slots`, before it traces `loss`.
 
     Attributes:
-        model: The transformers model, with its head for the task.
-        folder: Where the model came from.
-        columns: The columns of the sponsor's rows.
+        model: The transformers model, loaded for the task.
+        folder: The folder from which the model was loaded.
+        columns: The columns of the dataset's rows.
         options: The sponsor's choices.
         note: Receives decisions that the sponsor should know of.
         processor: The tokenizer, or the processor of images or speech, to be saved with the model.
-        prompt_format: As in `TransformersRecipe`.
-        slot_cost: For a task that writes text, the argument of `TargetSlots.choose`.
-        slots: For such a task, the targets that `loss` computes. `fit_slots` sets it.
-        targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
+        prompt_format: How a language model's prompts are joined with their responses.
+        slot_cost: For a task that writes text, the work of predicting one token, relative to that of reading one.
+        slots: For such a task, how many predictions `loss` computes for each length. `fit_slots` sets it.
+        targets: The number of predicted tokens in the samples so far, if a sample's loss is a sum over them.
         changes: The number of rows that were truncated or skipped, by description.
-        left_out: Why `encode` failed on contributed rows, by their indices.
+        left_out: The reason for each contributed row on which `encode` failed, by the row's index.
     """
 
     READS_PADDING: ClassVar[bool] = False
-    """As in `Draft`."""
+    """Whether the model's output depends on a sample's padding by design, so that samples must be computed singly."""
 
     model: Any
     folder: Path
@@ -56,20 +58,28 @@ class Preprocessor(ABC):
     left_out: dict[int, str] = field(default_factory=dict)
 
     def adapt(self, data: DatasetReader, rows: Indices) -> None:  # noqa: B027  most tasks need not look ahead
-        """Change the model to suit a job's training `rows` as a whole. Raises InvalidRequestError."""
+        """Configure the model for the training data as a whole, before any row is encoded. By default, do nothing.
+
+        `rows` are the indices of the training rows in `data`. Raises InvalidRequestError if they do not suit the task.
+        """
 
     @abstractmethod
     def prepare(self) -> list[Feed]:
-        """Load the `processor`, and describe the fields of a sample. Raises InvalidRequestError."""
+        """Load the tokenizer or other `processor`, and return the name, type and shape of each field of a sample.
+
+        Raises:
+            InvalidRequestError: The columns or the options do not suit the task.
+        """
 
     @abstractmethod
     def encode(self, row: Row) -> Iterator[Row]:
-        """Yield the samples of one row: usually one, none to skip it, or several for a long text."""
+        """Yield the training samples of a dataset row: usually one, none to skip it, or several for a long text."""
 
     def fit_slots(self, samples: Iterator[Row], sizes: Counter[tuple[int, int]]) -> Iterator[Row]:
-        """Choose the `slots`, and return the job's samples with the padding that those need.
+        """Decide for how many tokens the loss computes logits, and return the samples with the padding that this needs.
 
-        `sizes` is as in `TargetSlots.choose`. It is empty for a classifier, whose samples stay as they are.
+        `sizes` counts the samples by their length and their number of predicted tokens; see `TargetSlots`. It is empty
+        for a classifier, whose samples stay as they are.
         """
         if not sizes:
             return samples
@@ -78,10 +88,10 @@ class Preprocessor(ABC):
 
     @abstractmethod
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        """Return the "loss" of each sample, and optionally its numbers of "correct" predictions and "targets"."""
+        """Run `model` on a batch, and return each sample's "loss", and optionally its "correct" and total "targets"."""
 
     def special_targets(self) -> tuple[int, ...]:
-        """Return the special tokens that the samples so far teach the model to write."""
+        """Return the IDs of the special tokens, such as the end of a turn, that the model must learn to write."""
         return ()
 
     def _select(self, kinds: tuple[str, ...], limit: int = 1) -> list[str]:
@@ -100,18 +110,18 @@ class Preprocessor(ABC):
         return names
 
     def label_feed(self) -> Feed:
-        """Describe the result of `label`."""
+        """Return the type and the range of a sample's field "label". By default, it is one class index."""
         return Feed(name="label", dtype="int32", minimum=0, maximum=self.model.config.num_labels - 1)
 
     def label(self, row: Row) -> int:
-        """Return a row's class, as the model numbers it."""
+        """Return the index of a row's class among the model's outputs, which may differ from that in the dataset."""
         [column] = with_role(self.columns, "label")
         name = column.names[required(row, column.name)]
         return int(self.model.config.label2id[name])
 
 
 def required(row: Row, column: str) -> Any:
-    """Return a value of a row. Raises InvalidRequestError if it is missing."""
+    """Return a row's value in a `column`. Raises InvalidRequestError if the value is missing."""
     if row[column] is None:
         raise InvalidRequestError(f"column {column!r} has no value")
     return row[column]

@@ -22,10 +22,12 @@ _CHECKED_CHARACTERS = 20_000
 
 @dataclass
 class ReadabilityCheck:
-    """Counts the rows that have an unreadable text. `add` every row, and then call `conclude`.
+    """Detects that a model's tokenizer cannot read the data, because it maps most letters to its unknown token.
+
+    Call `add` for every row, and then `conclude`.
 
     Attributes:
-        tokenizer: A transformers tokenizer. An image processor has no unknown token, and passes.
+        tokenizer: A transformers tokenizer. An image processor has no unknown token, and always passes.
         columns: The columns that training uses.
     """
 
@@ -36,7 +38,10 @@ class ReadabilityCheck:
     _example: str = ""
 
     def add(self, index: int, row: Row, samples: Sequence[Row]) -> None:
-        """Account for the row at `index`, which has become these `samples`."""
+        """Count the row at `index` as unreadable if the tokenizer loses over half the letters of one of its texts.
+
+        `samples` are the row's tokenized samples. If they have no unknown token, the texts need no closer look.
+        """
         self._rows += 1
         unknown = getattr(self.tokenizer, "unk_token_id", None)
         if unknown is None or unknown == self.tokenizer.eos_token_id:  # GPT-2 names one, but reads any bytes
@@ -50,7 +55,12 @@ class ReadabilityCheck:
                 return
 
     def conclude(self, note: Note, *, only_warns: bool = False) -> None:
-        """Warn of a few stray rows, and raise InvalidRequestError if there are more, unless the check `only_warns`."""
+        """Report the rows that the tokenizer cannot read: as a warning to `note` if they are few, and otherwise by
+        raising.
+
+        Raises:
+            InvalidRequestError: More than a few rows are unreadable, and `only_warns` is false.
+        """
         if not self._unreadable:
             return
         finding = (
@@ -72,7 +82,7 @@ class ReadabilityCheck:
         )
 
     def _texts(self, row: Row) -> Iterator[tuple[Column, str]]:
-        """Leave out system prompts, with which a contributor could make good rows count as unreadable."""
+        """Yield a row's texts, except system prompts, with which a contributor could make good rows look unreadable."""
         for column in self.columns:
             cell = row[column.name]
             if column.kind == "text" and column.role != "system":

@@ -22,10 +22,12 @@ MIN_SLOTS = 8
 
 @dataclass(frozen=True)
 class TargetSlots:
-    """How many targets fit into a sample of each length.
+    """Limits the tokens for which a text-generating model computes logits, in proportion to the length of its input.
+
+    A *target* is a token that counts toward the loss, and a *slot* is room for one target in a graph of fixed shape.
 
     Attributes:
-        rate: The slots for each unit of length.
+        rate: The number of slots for each input token, or in speech for each position of the encoder.
         longest: The length of the job's longest sample. No sample is padded beyond it, so it has room for any targets.
         most: The most targets that a sample of the job has.
     """
@@ -36,11 +38,13 @@ class TargetSlots:
 
     @classmethod
     def choose(cls, sizes: Counter[tuple[int, int]], slot_cost: float) -> Self:
-        """Return the slots with which a job's samples take the least work.
+        """Choose the number of predicted tokens per input token with which a job's samples take the least work.
+
+        A lower rate computes fewer logits, but more samples must then be padded to have room for their targets.
 
         Args:
-            sizes: How many samples have each result of `measure`.
-            slot_cost: The work for one slot, relative to the other work for one unit of length.
+            sizes: The number of samples for each pair of a length and a number of targets; see `measure`.
+            slot_cost: The work of predicting one token, relative to the other work for one unit of length.
         """
         lengths, targets = np.array(list(sizes)).T
         counts = np.array(list(sizes.values()))
@@ -55,13 +59,13 @@ class TargetSlots:
         return cls(min(rates, key=work), longest, most)
 
     def count(self, length: int) -> int:
-        """Return the number of slots in a micro-batch whose samples are padded to `length`."""
+        """Return for how many tokens of each sample logits are computed in a micro-batch padded to `length`."""
         if length >= self.longest:
             return self.most
         return min(length, self.most, max(MIN_SLOTS, math.ceil(self.rate * length)))
 
     def pad(self, sample: Row) -> Row:
-        """Return a sample whose `label` is long enough to select a bucket with a slot for each of its targets."""
+        """Pad a sample's "label" so that its micro-batch has room for all the tokens that it must predict."""
         _, targets = measure(sample)
         needed = min(self.longest, math.ceil(targets / self.rate)) if targets > MIN_SLOTS else 0
         padding = max(0, needed - len(sample["label"]))
@@ -69,6 +73,6 @@ class TargetSlots:
 
 
 def measure(sample: Row) -> tuple[int, int]:
-    """Return the length of a sample with the fields `input` and `label`, and the number of its targets."""
+    """Return the length of a sample with the fields "input" and "label", and how many labels count toward the loss."""
     labels = sample["label"]
     return max(len(sample["input"]), len(labels)), len(labels) - list(labels).count(IGNORE_INDEX)

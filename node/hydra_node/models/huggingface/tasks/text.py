@@ -29,7 +29,7 @@ _NOT_REPORTED = {"transformers_version", "max_length", "max_new_tokens", "output
 
 
 class TextPreprocessor(Preprocessor):
-    """A task whose samples have the tokens `input`."""
+    """The base class of the tasks on texts. It loads the tokenizer, and limits the number of tokens in a sample."""
 
     def prepare(self) -> list[Feed]:
         self.processor = tokenizer = self._load_tokenizer()
@@ -104,12 +104,14 @@ def _longest_text(config: Any) -> int:
 
 
 def token_label_feed(classes: int) -> Feed:
-    """Describe a label that has one of `classes`, or IGNORE_INDEX, for each token."""
+    """Return the description of a sample's field "label" that has a token ID below `classes`, or IGNORE_INDEX, per
+    token.
+    """
     return Feed(name="label", dtype="int32", minimum=IGNORE_INDEX, maximum=classes - 1, padding=IGNORE_INDEX)
 
 
 def text_inputs(model: Any, batch: Batch) -> dict[str, Tensor]:
-    """Return the arguments with which a transformers model reads a batch's tokens."""
+    """Return the keyword arguments, such as `input_ids` and `attention_mask`, that pass a batch of texts to a model."""
     is_token = batch["input"] != PADDING
     padding_token = getattr(model.config.get_text_config(), "pad_token_id", None) or 0
     inputs = {"input_ids": batch["input"].where(is_token, padding_token), "attention_mask": is_token.long()}
@@ -127,7 +129,10 @@ def _byte_tokenizer() -> Any:
 
 
 def _refuse_outside_files(config: Path, value: Any) -> None:
-    """Tokenizers open paths given in many of their settings, and the job would publish the contents as a vocabulary."""
+    """Raise InvalidRequestError if a tokenizer's settings name a file outside the model's folder.
+
+    Tokenizers open the paths in many of their settings, and the job would publish the contents as a vocabulary.
+    """
     if isinstance(value, dict | list):
         for each in value.values() if isinstance(value, dict) else value:
             _refuse_outside_files(config, each)

@@ -19,7 +19,7 @@ _READ_FIRST_TOKEN = ("bert", "roberta", "xlm-roberta", "camembert", "electra")
 
 
 class TextClassification(TextPreprocessor):
-    """One class for a text or a pair of texts."""
+    """The task of predicting one class for a text, or for a pair of texts."""
 
     def prepare(self) -> list[Feed]:
         self._inputs = self._select(("text",), limit=2)
@@ -63,10 +63,10 @@ class TextClassification(TextPreprocessor):
 
 
 def _first_token_only(model: Any) -> AbstractContextManager[object]:
-    """Return a context in which an encoder's last layer, once it has attended, computes only what the head reads.
+    """Return a context in which an encoder's last layer, after its attention, computes only the first token.
 
-    That saves three quarters of the layer. Without gradients nothing changes, because the free baseline then averages
-    the states of all tokens.
+    The classification head reads no other token, so this saves three quarters of the layer. Without gradients nothing
+    changes, because the baseline then averages the states of all tokens.
     """
     if model.config.model_type not in _READ_FIRST_TOKEN or not torch.is_grad_enabled():
         return nullcontext()

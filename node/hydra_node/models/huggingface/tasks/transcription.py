@@ -1,4 +1,4 @@
-"""Transcription: write what is said in a clip, with Whisper."""
+"""The task of speech recognition: fine-tune Whisper to write what is said in a clip."""
 
 import unicodedata
 from collections import Counter
@@ -23,18 +23,18 @@ from hydra_node.models.huggingface.tasks.text import token_label_feed
 from hydra_node.models.options import InvalidRequestError
 
 MAX_UNSEEN_TOKENS = 0.02
-"""The largest share of a new transcript's tokens that a job accepts to be unable to write. See `choose_vocabulary`."""
+"""The largest expected share of a new transcript's tokens that may lie outside a limited vocabulary."""
 _PROBED_CLIPS = 12
 _PROBED_TOKENS = 32
 _HEARD_LANGUAGES = 3
 
 
 def choose_vocabulary(transcripts: Sequence[Sequence[int]]) -> set[int] | None:
-    """Return the tokens to which a job can limit its loss and its export, or None if it needs all of Whisper's.
+    """Return the token IDs to which a speech job limits its loss and its export, or None if it needs all of Whisper's.
 
     Whisper spells a language that it hardly knows with a thousand of its 50,000 tokens. Leaving out the others saves a
-    fifth of the training, and keeps the export from slipping into another language. But in a language that it knows,
-    or with few transcripts, new sentences need new tokens. Their share is about that of the tokens which occur in only
+    fifth of the training, and keeps the export from slipping into another language. But in a language that it knows, or
+    with few `transcripts`, new sentences need new tokens. Their share is about that of the tokens which occur in only
     one sentence so far (Good 1953, "The population frequencies of species").
     """
     # Many speakers read the same sentences. Each counts once and as much as any other, however long it is.
@@ -45,12 +45,17 @@ def choose_vocabulary(transcripts: Sequence[Sequence[int]]) -> set[int] | None:
 
 
 class Transcription(Preprocessor):
-    """Stores a clip's log-mel spectrogram for the encoder, and its transcript's tokens for the decoder."""
+    """The task of transcribing speech with Whisper. A sample is a clip's log-mel spectrogram and its transcript's
+    tokens.
+    """
 
     READS_PADDING = True
 
     def adapt(self, data: sharded.DatasetReader, rows: Indices) -> None:
-        """Choose the model's language, its vocabulary and how it decodes, and the share of whole windows."""
+        """Read the training clips, and choose Whisper's language token, vocabulary and decoding settings to suit them.
+
+        This also decides which share of the clips is padded to the full 30 seconds.
+        """
         recordings = [column.name for column in with_role(self.columns, "input") if column.kind == "audio"]
         transcripts = [column.name for column in with_role(self.columns, "completion") if column.kind == "text"]
         if len(recordings) != 1 or len(transcripts) != 1:
@@ -170,7 +175,7 @@ class Transcription(Preprocessor):
 def transcript_loss(
     model: Any, sound: Tensor, prefix: Sequence[int], labels: Tensor, vocabulary: Sequence[int] | None = None
 ) -> dict[str, Tensor]:
-    """Return the `token_loss` of Whisper's transcripts.
+    """Return Whisper's cross-entropy for each transcript, summed over its tokens, in the form of `token_loss`.
 
     Args:
         model: A Whisper model, possibly with adapters.

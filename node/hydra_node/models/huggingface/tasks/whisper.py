@@ -1,4 +1,7 @@
-"""Run Whisper on short windows, and fit its language and decoding to a job in ways that plain transformers loads."""
+"""What is specific to Whisper: its encoder on clips shorter than 30 seconds, its settings for decoding, and its sizes.
+
+All settings are saved in forms that plain transformers loads.
+"""
 
 import json
 import math
@@ -24,18 +27,21 @@ _MAX_LENGTH_RATIO = 2  # or one speaker's long recordings would keep the export 
 _PACE_HEADROOM = 1.25  # for speakers who are faster than any in the data
 _SPARE_TOKENS = 16
 _SIZES = {"openai/whisper-tiny": (4, 384, 2), "openai/whisper-base": (6, 512, 3), "openai/whisper-small": (12, 768, 4)}
-"""The encoder's layers and their width, and the least `--memory` in GB .
+"""For each usual Whisper model: the encoder's layers, their width, and the least `--memory` in GB.
 
-The memory does not depend on the data, because every job has some windows of 30 seconds.
+The memory does not depend on the data, because every job pads some clips to 30 seconds.
 """
 _ATTENTION_WIDTH = 384
 """The width at which the products with a layer's weights take as long as the rest of the layer, which grows slower."""
 
 
 def encode_sound(model: Any, features: Tensor) -> Any:
-    """Return the encoder's output (B, frames / 2, width) for features (B, mel bins, frames) of any length up to 30 s.
+    """Run Whisper's encoder on log-mel `features` (B, mel bins, frames) of any length up to 30 seconds.
 
     The encoder's own `forward` refuses everything but 30 seconds, so its layers are called one by one.
+
+    Returns:
+        The hidden states, of shape (B, frames / 2, width).
     """
     encoder = model.get_encoder()
     convolved = functional.gelu(encoder.conv1(features.to(encoder.conv1.bias.dtype)))
@@ -47,7 +53,7 @@ def encode_sound(model: Any, features: Tensor) -> Any:
 
 
 def load_processor(model: Any, folder: Path) -> Any:
-    """Return the tokenizer in `folder`, together with a feature extractor for the model."""
+    """Return a `WhisperProcessor` with the tokenizer in `folder` and a feature extractor that suits the model."""
     extractor = transformers.WhisperFeatureExtractor(model.config.num_mel_bins)
     tokenizer = load_tokenizer(folder)
     tokenizer.english_spelling_normalizer = None  # a further file, which only scores English benchmarks
@@ -56,13 +62,17 @@ def load_processor(model: Any, folder: Path) -> Any:
 
 
 def language_tokens(model: Any) -> dict[str, int]:
-    """Return the token of each language by its code, such as "gu". An English-only model has none."""
+    """Return the ID of Whisper's token for each language, by a code such as "gu". An English-only model has none."""
     tokens = getattr(model.generation_config, "lang_to_id", None) or {}
     return {name.strip("<|>"): token for name, token in tokens.items()}
 
 
 def prefix_tokens(model: Any, language: str | None) -> list[int]:
-    """Return the tokens that precede a transcript, as `generate` writes them. Raises UnsupportedModelError."""
+    """Return the IDs of the control tokens with which Whisper's decoder starts a transcript in `language`.
+
+    Raises:
+        UnsupportedModelError: The model's generation settings are missing or outdated.
+    """
     settings = model.generation_config
     if not hasattr(settings, "no_timestamps_token_id"):
         raise UnsupportedModelError(
@@ -74,15 +84,16 @@ def prefix_tokens(model: Any, language: str | None) -> list[int]:
 
 
 def configure_decoding(model: Any, language: str | None, tokens: Set[int] | None) -> list[int] | None:
-    """Replace a model's `generation_config`, so that it transcribes in `language` as it was trained to.
+    """Replace a Whisper model's `generation_config`, so that its export transcribes in the way that the job trains it
+    to.
 
     Args:
-        model: A Whisper model. If an earlier job has trained it, it keeps the tokens that this job allowed.
+        model: A Whisper model. If an earlier job has trained it, it keeps the tokens that the earlier job allowed.
         language: The code of the language token, or None for an English-only model.
-        tokens: The only tokens that the transcripts need, or None for all.
+        tokens: The only token IDs that the transcripts need, or None for all.
 
     Returns:
-        The tokens that the model may write, in ascending order, or None if it may write all.
+        The token IDs that the model may write, in ascending order, or None if it may write all.
     """
     inherited = model.generation_config.to_diff_dict()
     settings = {name: inherited[name] for name in _KEPT_SETTINGS if name in inherited}
@@ -107,7 +118,7 @@ def configure_decoding(model: Any, language: str | None, tokens: Set[int] | None
 
 
 def allow_all_tokens(folder: Path) -> None:
-    """Let the export of an untrained model write all tokens again, as the base model does.
+    """Lift the limit on the vocabulary in an export of Whisper from before training, so that it can be scored fairly.
 
     Only training teaches a model to spell with the job's few tokens. Limited to them, the base model would score far
     worse than it is. A model from an earlier job has had that training, and keeps its limit.
@@ -121,9 +132,10 @@ def allow_all_tokens(folder: Path) -> None:
 
 
 def record_clip_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[int]) -> None:
-    """Record how long the training clips are, given each one's `seconds` and number of `tokens`.
+    """Save in a Whisper model's config how long its training clips are, given each one's `seconds` and number of
+    `tokens`.
 
-    `exported.recognizer` cuts long recordings to such lengths. The limits on tokens end a model that repeats itself.
+    `exported.recognizer` cuts long recordings to such lengths. The limits on tokens stop a model that repeats itself.
     """
     usual, longest = np.percentile(seconds, [50, _RARE_PERCENTILE])
     longest = min(longest, _MAX_LENGTH_RATIO * usual)
@@ -139,7 +151,7 @@ def record_clip_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[i
 
 
 def compare_sizes(config: Any) -> list[ModelSize]:
-    """Return the usual sizes of Whisper, beside the model that has this transformers `config`."""
+    """Estimate the memory of whisper-tiny, -base and -small, and their training time relative to this `config`."""
 
     def work(layers: int, width: int) -> int:
         return layers * width * (width + _ATTENTION_WIDTH)
