@@ -1,4 +1,5 @@
-"""The `hydra-node` program. It may import every other package.
+"""The `hydra-node` program, which parses options, calls `Client` and prints its events. It may import any package.
 
-Start at `main`, whose table names the function in `commands` behind each command. `console` holds what commands share.
+Start at `main`, which finds the commands. Each is a function in `commands`. The package `console` turns those functions
+into Typer commands and prints their output, also for `hydra-validator`.
 """

@@ -111,5 +111,5 @@ def root(*, version: entry.VersionOption = False) -> None:
 
 
 def main() -> None:
-    """Run the command line."""
+    """Run `hydra-node` with the arguments of this process."""
     entry.run(app, "hydra-node")

@@ -1,4 +1,9 @@
-"""Replay a training job's certified steps on this machine or a Ray cluster, and accuse a false one."""
+"""Check a paid training job by recomputing it: `hydra-node job verify`. Start at `JobVerification.run`.
+
+Training is reproducible to the last bit, so anybody can *replay* the steps that validators have signed (*certified*),
+on one machine or a Ray cluster. A step whose result differs is *false*. The verifier can then *accuse* it on chain,
+which takes a deposit called the bond, and costs the trainers who signed the step their stake.
+"""
 
 import asyncio
 import time
@@ -55,17 +60,18 @@ class _ProgressLines:
 
 @dataclass(frozen=True)
 class JobVerification:
-    """One replay of a job.
+    """One run of `hydra-node job verify`, which recomputes a job's steps and compares them with the signed ones.
 
     Attributes:
         node: Stores the job's inputs and the progress.
         client: Reads the chain. It needs a wallet only if `may_accuse` is set.
         number: The job's ID.
         report: Receives the progress and the verdict.
-        kept: The job's checkpoints on this machine, which are only read.
+        kept: The job's checkpoints on this machine. They are only read, and let parts of the job be replayed in
+            parallel.
         threads: The CPU threads that compute on this machine.
         cluster: The Ray cluster that replays instead of this machine, if any.
-        may_accuse: Whether the user has agreed to a bond.
+        may_accuse: Whether the user has agreed to pay a deposit for reporting a false step on chain.
     """
 
     node: WalletNode
@@ -78,7 +84,10 @@ class JobVerification:
     may_accuse: bool = False
 
     async def run(self) -> bool:
-        """Verify every certified step, and return whether all is true."""
+        """Recompute every signed step, and return whether all match and lead to the published model.
+
+        This stops at the first false step. Progress is saved, so another run resumes.
+        """
         # Validators can fetch evidence only from a running node.
         peer = self.node.shared(self.client) if self.may_accuse else self.node.guest(self.client)
         async with peer as host:
@@ -247,7 +256,7 @@ class JobVerification:
 
 
 def verify_job(session: Session, number: int, *, accuse: bool, threads: int | None, ray: str) -> bool:
-    """Replay a job's certified steps, and return whether they are true. See `Job.verify`."""
+    """Recompute a paid job's training, and return whether every signed step is correct. See `Job.verify`."""
     if threads is not None and threads < 1:
         raise InvalidOptionError(f"invalid --threads {threads}", expected="at least 1")
     client = session.signer if accuse else session.reader

@@ -173,7 +173,7 @@ def backup(file: Annotated[Path, typer.Argument(help="File to create.")], client
 
 
 def _show_status(output: Output, found: HostStatus, lines: list[str]) -> None:
-    """Print those of the `lines` that are not empty, and then whatever is wrong. JSON has all but the links."""
+    """Print the `lines` that are not empty, and then the host's problems. JSON has the status without its links."""
     warnings = [f"warning: {problem}" for problem in found.problems]
     details = {name: value for name, value in asdict(found).items() if name not in ("invitations", "organizer_link")}
     output.event("hosting", "\n".join(filter(None, lines + warnings)), **details)

@@ -115,6 +115,7 @@ def _print_coverage(output: Output, coverage: Sequence[Coverage]) -> None:
 
 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
+    """Return what a campaign asks for as fields to print, with a readable description of each column."""
     from hydra_node.datasets.audio import SAMPLE_RATE  # imports NumPy
 
     hidden = ("columns", "version", "wants", "reference_counts", "reference_lineage", "usual_item_bytes")

@@ -1,4 +1,4 @@
-"""`hydra-node job create`."""
+"""`hydra-node job create`: train a model, as a paid job or on this machine."""
 
 from pathlib import Path
 from typing import Annotated, cast

@@ -1,4 +1,4 @@
-"""CLI entry point: `--version`, error reporting and exit status."""
+"""Run one of Hydra's programs: set up the process, print errors on one line, and choose the exit status."""
 
 import atexit
 import errno
@@ -35,7 +35,10 @@ VersionOption = Annotated[
 
 
 def program(group: type[Group] = Group) -> Commands:
-    """Return an empty root command, with shell completion and the exit statuses in its help."""
+    """Create the root of a command-line program, to which commands can then be added. `group` is its Click group class.
+
+    The program has shell completion, and its help lists the exit statuses.
+    """
     # Rich help truncates option names on narrow terminals.
     return Commands(
         cls=group, no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode=None, epilog=EXIT_STATUS
@@ -43,7 +46,10 @@ def program(group: type[Group] = Group) -> Commands:
 
 
 def run(app: typer.Typer, name: str) -> None:
-    """Run `app` with the user's settings. On a HydraError or file error, print one line to stderr and exit with 2."""
+    """Set up logging and signals, and run the program `app`, whose error messages begin with its `name`.
+
+    After a HydraError or a file error, this prints one line to stderr instead of a traceback, and exits with status 2.
+    """
     allocator.retain_freed_memory()
     atexit.register(gc.freeze)  # or the exit spends seconds looking for garbage in the imported libraries
     processes.protect_descendants()

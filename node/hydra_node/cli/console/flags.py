@@ -1,4 +1,4 @@
-"""Turns the fields of an `Options` class into Typer's parameters, and their values back into the class."""
+"""Turn the fields of an `Options` dataclass into command-line flags, and the flags' values back into the dataclass."""
 
 import inspect
 import re
@@ -21,11 +21,16 @@ _FILE = inspect.Parameter("file", inspect.Parameter.KEYWORD_ONLY, default=None, 
 
 @dataclass(frozen=True)
 class FlagsOf:
-    """The flags of an `Options` class: all of them, `only` those of some fields, or all `without` some.
+    """An annotation that says which fields of an `Options` dataclass a command offers as command-line flags.
 
     A command's parameter of type `ReadOptions` gets all flags. `Annotated[ReadOptions, FlagsOf(ReadOptions, only=...)]`
     gets fewer, and `Annotated[dict[str, Any], FlagsOf(Limits)]` receives just the values that the user gave.
-    With `has_file`, the command also gets `--file`, for a job file that can set the fields which have no flag.
+
+    Attributes:
+        owner: The `Options` class.
+        only: The names of the fields to offer. If it is empty, all are offered.
+        without: The names of fields to leave out.
+        has_file: Whether the command also gets `--file`, for a TOML file that can set the fields which have no flag.
     """
 
     owner: type
@@ -34,26 +39,39 @@ class FlagsOf:
     has_file: bool = False
 
     def options(self) -> list[Option]:
-        """Return the fields that get a flag, including those of sections."""
+        """Return the fields that get a command-line flag, including those of nested `Options` classes."""
         offered = [each for each in flattened(self.owner) if each.style.offered and each.name not in self.without]
         return [each for each in offered if each.name in self.only or not self.only]
 
     def parameters(self, heading: str = RARE) -> list[inspect.Parameter]:
-        """Return a parameter for each flag. Typer only collects text, so that a field checks every caller alike."""
+        """Return a keyword parameter for each flag, to be put into the signature of the function that Typer inspects.
+
+        Typer only collects text. The fields parse and check it, so the command line and Python get the same errors.
+
+        Args:
+            heading: The section of `--help-all` for the flags that are not marked as common.
+        """
         flags = {f"`{name}`": flag for flag, name in python_names(self.owner).items()}
         required_first = sorted(self.options(), key=lambda option: option.default is not MISSING)
         parameters = [_parameter(option, flags, heading) for option in required_first]
         return [*parameters, _FILE] if self.has_file else parameters
 
     def job_file(self, path: Path | None = None) -> JobFile:
-        """Return the command's job file. Without `has_file`, it has no keys, and so changes no message."""
+        """Return the reader for the TOML file at `path`, which knows the keys that this command's `--file` may set.
+
+        Without `has_file`, the reader has no keys, and so changes no message.
+        """
         settable = FlagsOf(self.owner).options() if self.has_file else []
         keys = {each.flag.removeprefix("--"): each for each in settable if each.style.in_file}
         flagless = keys.keys() - {each.flag.removeprefix("--") for each in self.options()}
         return JobFile(keys, frozenset(flagless), path)
 
     def given(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Parse what Typer has collected, and leave out the flags that were not given. Raises InvalidOptionError."""
+        """Parse the texts that Typer has collected, and return the given flags' values by field name.
+
+        Raises:
+            InvalidOptionError: A value is invalid.
+        """
         given = {}
         for option in self.options():
             match values[option.name]:
@@ -67,7 +85,11 @@ class FlagsOf:
 
 
 def build(owner: type, given: Mapping[str, Any]) -> Any:
-    """Return an instance of an `Options` class, and of its sections, with the `given` fields. Raises HydraError."""
+    """Construct the `Options` class `owner`, and the ones nested in it, from a flat mapping of field names to values.
+
+    Raises:
+        HydraError: A required field is missing, or a value is invalid.
+    """
     options = options_of(owner).values()
     sections = {each.name: build(each.kind, given) for each in options if each.is_section}
     missing = [each.flag for each in options if each.default is MISSING and not given.get(each.name)]

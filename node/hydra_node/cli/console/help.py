@@ -9,6 +9,7 @@ from typer.core import TyperCommand, TyperOption
 SHOWN_FIRST = 12
 # An option's `rich_help_panel` is one of these, or None if most people need it.
 RARE = "More options"
+"""The heading in `--help-all` for the options that few people need."""
 SHARED = "Options of every command"
 _SHOWS_ALL = "hydra.help_all"  # a key of the context's `meta`
 
@@ -17,6 +18,7 @@ class BriefHelpCommand(TyperCommand):
     """A command whose `--help` lists the options that most people need, and leads to `--help-all`."""
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
+        """Write the help's arguments and options: the common ones for `--help`, and all for `--help-all`."""
         options = [each for each in self.params if isinstance(each, TyperOption)]
         arguments = [each for each in self.params if each not in options]
         shared = [each for each in options if each.rich_help_panel == SHARED]
@@ -39,6 +41,7 @@ class BriefHelpCommand(TyperCommand):
 
 
 def first_sentence(text: str) -> str:
+    """Return `text` up to the first period that is followed by white space, or all of it if there is none."""
     return re.split(r"(?<=\.)\s", text)[0]
 
 

@@ -1,4 +1,4 @@
-"""What a member of a hosted network reads about a job: names instead of addresses, and none of the contracts' terms."""
+"""Simplify what commands print about a job on a hosted network, whose members need not know about the contracts."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -16,7 +16,10 @@ _ACCOUNTS = {"sponsor", "account", "trainers", "named_trainers", "waiting", "exp
 
 
 def simplify_if_hosted(session: Session, output: Output, fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields to print. They stay as they are on a public chain, and in JSON."""
+    """Return a job's `fields` for printing. On a hosted network, omit fees and stakes, and replace addresses by names.
+
+    On a public chain, and for JSON output, the fields are returned unchanged.
+    """
     if output.as_json or session.host_key is None:
         return dict(fields)
     from hydra_node.roles.participant.membership import fetch_name  # imports web3, which --help should not wait for

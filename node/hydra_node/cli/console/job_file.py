@@ -32,14 +32,16 @@ MAX_FILE_BYTES = 64 * 1024
 
 @dataclass
 class JobFile:
-    """The keys of a job file, for one run of a command.
+    """Reads a job's options from a TOML file, and rewrites messages so that they name the file's keys instead of flags.
+
+    One instance serves one run of a command.
 
     Attributes:
-        options: What a file can set, by key.
+        options: The options that a file can set, by key.
         flagless: The keys for which the command has no flag.
         path: The file that the user gave, if any.
         used: The keys whose values `merge` has taken from the file.
-        is_explained: Whether `report` has already said how to set a key.
+        is_explained: Whether `report` has already told the user how to set a key.
     """
 
     options: Mapping[str, Option]
@@ -49,7 +51,9 @@ class JobFile:
     is_explained: bool = False
 
     def merge(self, flags: Mapping[str, Any], report: Listener) -> dict[str, Any]:
-        """Return the values of the file and of the `flags` by field name. A flag replaces a key, which is reported.
+        """Read the file, and return its values combined with those of the command line's `flags`, by field name.
+
+        If both set an option, the flag wins, and `report` gets a note about that.
 
         Raises:
             HydraError: The file cannot be read, or has an unknown key or an invalid value.
@@ -68,7 +72,7 @@ class JobFile:
         return values | dict(flags)
 
     def respell_error(self, error: HydraError) -> None:
-        """Make an error name the keys that came from the file, and those that have no flag."""
+        """Edit an error in place, so that it names keys of the job file where the user cannot use a flag."""
         error.respell({f"--{key}": key for key in self.used | self.flagless})
         text = str(error)
         if any(_names(text, key) for key in self.used):
@@ -77,7 +81,10 @@ class JobFile:
             error.remedy = f"{error.remedy}; {advice}".removeprefix("; ")
 
     def report(self, event: Event, listener: Listener) -> None:
-        """Pass an event on, with keys in place of the flags that do not exist. The first such key is explained."""
+        """Pass an event to `listener`, with each flag that this command lacks replaced by the key of the job file.
+
+        The first time that happens, a further note says how to set the key.
+        """
         message = respell_flags(event.message, {f"--{key}": key for key in self.flagless})
         listener(structs.replace(event, message=message))
         if not self.is_explained and (advice := self._advice(message)):
@@ -85,7 +92,7 @@ class JobFile:
             listener(Note(advice))
 
     def how_to_set(self, key: str) -> str:
-        """Return a sentence that says how to write a key, and how to pass the file."""
+        """Return a sentence that tells the user how to write `key` into a TOML file, and how to pass that file."""
         option = self.options[key]
         value = {bool: "true", int: "NUMBER", float: "NUMBER"}.get(option.kind, '"..."')
         if option.is_sequence:
@@ -111,6 +118,7 @@ class JobFile:
 
 
 def _names(text: str, key: str) -> bool:
+    """Return whether a message mentions a key of the job file."""
     return f"`{key}`" in text or f"`{key}=" in text
 
 

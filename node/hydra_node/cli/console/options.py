@@ -1,4 +1,4 @@
-"""Options that several commands have, and checks that no option is given in vain."""
+"""Arguments that several commands share, and checks that refuse an option which would have no effect."""
 
 from dataclasses import replace
 from typing import Annotated
@@ -18,11 +18,12 @@ GroupByOption = Annotated[
 ]
 
 COLUMN_MAPPING = ("label", "text", "image", "parts", "split", "sheet", "encoding", "skip_unlabeled", "skip_unusable")
-"""The fields of `ReadOptions` that still apply if a campaign or a trained model has already settled the schema."""
+"""The fields of `ReadOptions` that only map a file onto columns which a campaign or a trained model has already fixed.
+"""
 
 
 def given_options(context: typer.Context, *parameters: str) -> list[str]:
-    """Return the flags of those `parameters` that the user set on the command line."""
+    """Return the flags, such as "--stake", of those named `parameters` that the user has typed on the command line."""
     given = []
     for name in parameters:
         source = context.get_parameter_source(name)
@@ -32,26 +33,33 @@ def given_options(context: typer.Context, *parameters: str) -> list[str]:
 
 
 def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> None:
-    """Raise InvalidOptionError if any of `parameters`, which `option` overrides, was given by the user."""
+    """Raise InvalidOptionError if the user typed the flag of any of `parameters`, which `option` excludes."""
     for given in given_options(context, *parameters):
         raise InvalidOptionError(f"{given} cannot be used with {option}", remedy=f"remove {given} or {option}")
 
 
 def reject_without(context: typer.Context, missing: str, *parameters: str) -> None:
-    """Raise InvalidOptionError if any of `parameters`, which need what is `missing`, was given by the user."""
+    """Raise InvalidOptionError if the user typed the flag of any of `parameters`, which need the option `missing`."""
     for given in given_options(context, *parameters):
         raise InvalidOptionError(f"{given} has no effect without {missing}", remedy=f"remove it, or add {missing}")
 
 
 def read_link(argument: str) -> str:
-    """Return a link, which is asked for if the argument is "-". Other users of a machine can read a command line."""
+    """Return the link that was given as a command's argument or, if the argument is "-", prompt for it.
+
+    A link can hold a secret, and other users of a machine can read a command line.
+    """
     return str(typer.prompt("Link", err=True)) if argument == "-" else argument
 
 
 def take_link_rpc(context: typer.Context, client: Client) -> str:
-    """Return the `--rpc` that was given with a link, and leave `client` on the network that the link would replace.
+    """Return the `--rpc` URL that the user gave together with a network's link, or "", and undo its effect on `client`.
 
-    The current network's endpoint, from a setting, must not be taken for that of the link's network, nor the reverse.
+    That URL belongs to the network that is about to be joined, whereas `client` must stay on the current network until
+    then. A saved `rpc` setting is never returned, because it belongs to the current network.
+
+    Raises:
+        InvalidOptionError: `--deployment` or `--bootstrap` was given too. The link sets both.
     """
     reject_conflicts(context, "a link", "deployment", "bootstrap")
     client.session.reconfigure(replace(client.config, rpc=read_setting(client.config.home, "rpc")))

@@ -29,7 +29,8 @@ from hydra_node.system.options import Flag, Options
 from hydra_node.system.terminal import can_prompt
 
 QUIET_SECONDS = 5.0
-"""How long a stage may be silent in a pipe or a file. Each further gap is twice as long, up to `MAX_GAP_SECONDS`."""
+"""The seconds after which a slow stage is first mentioned if stderr is no terminal. Each further gap is twice as long.
+"""
 MAX_GAP_SECONDS = 300.0
 _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
@@ -79,7 +80,7 @@ _stage = _Stage()  # a process has one terminal
 
 @dataclass(frozen=True)
 class Output(Options):
-    """Prints a command's results to stdout, and asks before it spends tokens or does what cannot be undone."""
+    """Prints a command's results as text or as JSON lines, and asks the user for confirmation."""
 
     as_json: Annotated[bool, Flag("--json")] = False
     """Print output as JSON, one object per line."""
@@ -87,7 +88,11 @@ class Output(Options):
     """Skip confirmation prompts."""
 
     def report(self, event: Event) -> None:
-        """Print one of the client's events. `Busy` goes to stderr, and into a pipe only if it lasts a while."""
+        """Print an event that `Client` has reported, as a line of text or of JSON.
+
+        A `Busy` event instead becomes a spinner on stderr or, without a terminal, a line that appears only after a
+        while.
+        """
         if isinstance(event, Busy):
             _stage.show(str(event))
             return
@@ -103,7 +108,7 @@ class Output(Options):
             _stage.show(interrupted)
 
     def event(self, kind: str, text: str = "", **fields: Any) -> None:
-        """Print a command's own result: `text` in text mode, `kind` and `fields` in JSON mode."""
+        """Print one result of a command: the `text` or, with `--json`, an object with `kind` and `fields`."""
         stop_spinner()
         if self.as_json:
             _write_line(json.dumps({"event": kind, **fields}, default=str))
@@ -111,7 +116,7 @@ class Output(Options):
             typer.echo(printable(text))
 
     def details(self, kind: str, fields: Mapping[str, Any], currency: Currency = BASE_UNITS) -> None:
-        """Print an object's fields, one per line."""
+        """Print `fields` as lines of "name: value" or, with `--json`, as one event called `kind`."""
         lines = [
             f"{format_label(name)}: {format_value(name, value, currency)}"
             for name, value in fields.items()
@@ -127,7 +132,10 @@ class Output(Options):
         empty: str,
         currency: Currency = BASE_UNITS,
     ) -> None:
-        """Print a table, or `empty` if it has no rows. In JSON mode, print one event with the rows in `items`."""
+        """Print `rows` as a table, or the text `empty` if there are none.
+
+        With `--json`, print one event called `kind`, whose field `items` has an object for each row.
+        """
         if self.as_json:
             self.event(kind, items=[dict(zip(columns, row, strict=True)) for row in rows])
             return
@@ -145,7 +153,10 @@ class Output(Options):
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
     def status_fields(self, status: object) -> dict[str, Any]:
-        """Return the fields of a job's status. Programs see its `state`, and people its `phase` in that place."""
+        """Return the attributes of a job's status as a dictionary to print, without its `phase`.
+
+        For people, the readable `phase` takes the place of the one-word `state`. JSON keeps the `state`.
+        """
         fields = dict(vars(status))
         phase = fields.pop("phase")
         return fields if self.as_json else fields | {"state": phase}
@@ -155,9 +166,11 @@ class Output(Options):
         self.report(Note(text))
 
     def confirm(self, question: str) -> bool:
-        """Prompt for confirmation unless `yes` is set, and return True.
+        """Ask the user a yes-or-no question, unless `--yes` was given, and return True. A refusal raises an exception.
 
-        Raises typer.Abort if the user declines, and HydraError if there is no answer. JSON mode never prompts.
+        Raises:
+            typer.Abort: The user has declined.
+            HydraError: There is no answer, or the output is JSON, in which case nothing is ever asked.
         """
         stop_spinner()
         if self.yes:
@@ -175,7 +188,10 @@ class Output(Options):
         return True
 
     def offer(self, question: str) -> bool:
-        """Return whether the user wants something optional. Only a person at a terminal can accept, not `yes`."""
+        """Ask whether the user wants something optional, and return the answer.
+
+        Only a person at a terminal can accept. With `--yes` or `--json`, or without a terminal, the answer is False.
+        """
         stop_spinner()
         can_ask = not (self.yes or self.as_json) and can_prompt()
         return can_ask and typer.confirm(question)
@@ -187,11 +203,12 @@ def _write_line(line: str) -> None:
 
 
 def format_label(name: str) -> str:
+    """Turn a field's name into a heading without its unit, such as "paid" for `paid_wei`."""
     return re.sub("_(wei|at|seconds|bytes)$", "", name).replace("_", " ")
 
 
 def format_value(name: str, value: Any, currency: Currency) -> str:
-    """Format a field for text output, using the unit suffix of its name."""
+    """Format a field's value for people. The suffix of its `name`, such as `_wei` or `_at`, selects the unit."""
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -206,5 +223,5 @@ def format_value(name: str, value: Any, currency: Currency) -> str:
 
 
 def stop_spinner() -> None:
-    """Remove the line that shows a `Busy` event, if there is one."""
+    """Remove the progress indicator of the latest `Busy` event, so that something else can be printed."""
     _stage.show("")

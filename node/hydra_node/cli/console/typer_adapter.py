@@ -1,10 +1,10 @@
-"""Makes a command of a function.
+"""Make a Typer command of a function whose parameters may be whole `Options` dataclasses.
 
     def create(request: JobRequest, dry_run: Annotated[bool, typer.Option()], client: Client, output: Output): ...
 
-A parameter whose type is an `Options` class stands for the flags of its fields, and any other is left to Typer.
-Every command also accepts `--json`, `--yes` and the connection options. It receives them, if it needs them, as the
-parameters named `output` and `client`.
+A parameter whose type is an `Options` class stands for one flag per field, and any other parameter is left to Typer.
+Every command also accepts `--json`, `--yes` and the connection options, such as `--wallet`. A function that needs them
+declares the parameters `output` and `client`, and receives an `Output` and a `Client` that are built from them.
 """
 
 import copy
@@ -30,15 +30,17 @@ INTERRUPTED = 130
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 WITH_ANNOUNCE = FlagsOf(Config)
-"""Annotates the `client` of a trainer or validator, whose stake lets it publish its address on chain."""
+"""Annotates a command's `client` parameter to add the flag `--announce`, which publishes the node's address on chain.
+"""
 _CONNECTION = FlagsOf(Config, without=["announce"])
 _OUTPUT = FlagsOf(Output)
 
 
 class Group(TyperGroup):
-    """A group of commands that also accepts the options of every command before the command's name."""
+    """A group of commands that accepts shared options before a command too, as in `hydra-node --json job list`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Move any leading shared options behind the name of the command, and then parse the arguments as usual."""
         shared = {flag: each for each in (*_CONNECTION.options(), *_OUTPUT.options()) for flag in each.declarations}
         count = 0
         while count < len(args) and (option := shared.get(args[count].partition("=")[0])):
@@ -51,16 +53,18 @@ class Group(TyperGroup):
 
 
 class StrictCommand(BriefHelpCommand):
-    """Refuses an option that is given twice with different values, of which typer would silently keep the last.
+    """A command that refuses an option which is given twice with different values. Typer would silently keep the last.
 
-    It also tells a user who types a key of the job file or a setting as a flag how to set it. The context's `obj`
-    is the command's `JobFile`.
+    If the user types a setting or a key of the job file as a flag, the error says how to set it instead. The context's
+    `obj` is the command's `JobFile`.
     """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Fail with a usage error for a conflicting or misplaced option, and otherwise parse the arguments as usual."""
         if not ctx.resilient_parsing:
             self._explain_missing_flags(ctx, args)
         single = [each for each in self.params if isinstance(each, TyperOption) and not each.multiple]
+        # A first pass treats every option as repeatable, which is the only way to see all of its values.
         parser = self.make_parser(ctx)
         for option in single:
             repeatable = copy.copy(option)
@@ -95,7 +99,7 @@ class StrictCommand(BriefHelpCommand):
 
 
 class Commands(typer.Typer):
-    """A set of commands whose parameters may be `Options` classes."""
+    """A Typer application whose commands may take `Options` dataclasses, a `client` and an `output` as parameters."""
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Command], Command]:
         """Return a decorator that registers a function as a command, and leaves the function unchanged."""

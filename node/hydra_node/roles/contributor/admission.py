@@ -1,6 +1,8 @@
-"""Whether a contributor may commit to a campaign, and under which invitation. All of it is checked before any fee.
+"""Find out whether and how much a contributor may submit to a campaign, before any fee is paid.
 
-A link contains a private key. It never leaves the contributor's device, where it signs the contributor's address.
+To *commit* is to announce a submission on chain by its hash, which reserves a part of the campaign's budget. A
+contributor either has an invitation from the sponsor, or is a *stranger*. This module also builds the messages that a
+contributor signs so that somebody else can send its transactions.
 """
 
 from dataclasses import dataclass
@@ -20,13 +22,15 @@ from hydra_node.system.terminal import pluralize
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The conditions on which one contributor may commit now.
+    """How many items one contributor may submit to a campaign now, and under which invitation. See `find_admission`.
 
     Attributes:
-        invitation: None for a stranger.
-        room: The most items in one submission that the budget covers. A commitment fails if fewer are covered by then.
-        unchecked: How many of those are covered even if validators cannot check them. A commitment insists on this too.
-        redemption: A link's signature of `redemption_message`.
+        invitation: The invitation to use, or None for an uninvited contributor.
+        room: The most items in one submission for which the campaign's budget guarantees pay. The transaction fails if
+            others have taken that budget by the time it is mined.
+        unchecked: For how many of those items pay is guaranteed even if validators cannot check them. The transaction
+            insists on this too.
+        redemption: If the invitation is a link, its key's signature of `redemption_message`.
     """
 
     invitation: CampaignInvitation | None
@@ -36,11 +40,11 @@ class Admission:
 
     @property
     def min_items(self) -> int:
-        """The fewest items in one submission."""
+        """The fewest items that a submission must have: one with an invitation, and more without."""
         return 1 if self.invitation else MIN_ITEMS
 
     def require_room(self, item_count: int) -> None:
-        """Raise HydraError unless a submission may have this many items."""
+        """Raise HydraError if a submission of `item_count` items is too small or too large for this contributor."""
         if item_count < self.min_items:
             raise HydraError(
                 f"the submission has {pluralize(item_count, 'item')}, too few to earn a reward",
@@ -59,7 +63,11 @@ class Admission:
         )
 
     def lot(self, commitment: bytes, item_count: int) -> Lot:
-        """Return the argument of the registry's `commit`. Raises HydraError."""
+        """Build the struct with which the contract's `commit` announces `item_count` items under the hash `commitment`.
+
+        Raises:
+            HydraError: The contributor may not submit this many items.
+        """
         self.require_room(item_count)
         key = self.invitation.key if self.invitation else ZERO_ADDRESS
         min_unchecked = min(item_count, self.unchecked)
@@ -69,17 +77,18 @@ class Admission:
 def find_admission(
     history: EventStore, campaign: int, contributor: str, link_key: str = "", *, policy: CampaignPolicy | None = None
 ) -> Admission:
-    """Return the conditions on which a contributor may commit.
+    """Work out how many items a contributor may submit to a campaign now, and under which invitation.
 
     Args:
         history: The chain's events.
-        campaign: Campaign ID.
+        campaign: The campaign's ID.
         contributor: The contributor's address.
-        link_key: The address of its link's key, if it has a link.
-        policy: The campaign's policy. If it leaves every item unchecked, a stranger's guarantee ends at their cap.
+        link_key: The address of the key in the contributor's invitation link, if there is a link.
+        policy: The campaign's policy. If validators can check none of its items, an uninvited contributor gets only the
+            smaller part of the budget that is open to unchecked items.
 
     Raises:
-        HydraError: The contributor can submit nothing.
+        HydraError: The campaign is full, needs an invitation, or the link is no longer valid.
     """
     terms = campaign_terms(history, campaign)
     taken = intake_of(history, campaign)
@@ -113,6 +122,7 @@ def _checks_nothing(policy: CampaignPolicy) -> bool:
 def _choose_invitation(
     known: dict[str, CampaignInvitation], contributor: str, link_key: str
 ) -> CampaignInvitation | None:
+    """Return the contributor's invitation with room left. That of the link comes first, and then the largest."""
     if link_key and (link_key not in known or known[link_key].contributor not in ("", contributor)):
         raise HydraError(
             "the invitation was revoked, or used by another account", remedy="ask the sponsor for a new one"
@@ -123,12 +133,18 @@ def _choose_invitation(
 
 
 def redemption_message(client: ChainClient, campaign: int, contributor: str) -> dict[str, Any]:
-    """Return the EIP-712 message with which a link's key gives its invitation to one contributor."""
+    """Return the EIP-712 message that the key in an invitation link signs, to assign the invitation to `contributor`.
+
+    The key never leaves the contributor's device, so nobody who sees the transaction can take the invitation.
+    """
     return _typed_data(client, "Redeem", [("jobId", "uint256", campaign), ("contributor", "address", contributor)])
 
 
 def commit_authorization(client: ChainClient, campaign: int, contributor: str, lot: Lot) -> dict[str, Any]:
-    """Return the JSON-compatible EIP-712 message with which a contributor lets anyone commit for it. Blocking."""
+    """Return the EIP-712 message that a contributor signs so that another account can announce a submission for it.
+
+    A gateway uses this to pay the gas of a phone. The message is JSON-compatible. Blocking.
+    """
     message: list[tuple[str, str, object]] = [
         ("jobId", "uint256", campaign),
         ("contributor", "address", contributor),
@@ -144,7 +160,7 @@ def commit_authorization(client: ChainClient, campaign: int, contributor: str, l
 
 
 def revoke_authorization(client: ChainClient, campaign: int, commitment: bytes) -> dict[str, Any]:
-    """Return the EIP-712 message with which a contributor lets anyone revoke one of its submissions."""
+    """Return the EIP-712 message that a contributor signs so that another account can withdraw its submission."""
     return _typed_data(
         client, "Revoke", [("jobId", "uint256", campaign), ("commitment", "bytes32", "0x" + commitment.hex())]
     )

@@ -1,4 +1,4 @@
-"""The states of a wallet's submissions, as the chain shows them."""
+"""Read the states of a wallet's data submissions from the chain."""
 
 from dataclasses import dataclass
 
@@ -15,15 +15,18 @@ from hydra_node.session.session import Session
 
 @dataclass(frozen=True)
 class SubmissionStatus:
-    """Where a submission stands.
+    """The progress of one submission of data to a campaign, as `hydra-node data status` shows it.
 
     Attributes:
-        state: "committed", "revealed", "settled", "revoked", "missed" if it was not revealed in time, or "unavailable"
-            if validators could not fetch it. A settled one keeps its bond. The chain does not say whether validators
-            could score it; `Submission.wait` returns what they accepted.
-        reveal_until_at: The deadline, while the data is still to be revealed.
+        submission: The submission's ID.
+        campaign: The campaign's ID.
+        state: "committed" once its hash is on chain, "revealed" once its CID is too, and "settled" once the campaign
+            has been scored. Otherwise "revoked" if the contributor has withdrawn it, "missed" if it was not revealed in
+            time, or "unavailable" if validators could not fetch it. "settled" means that the deposit is returned, and
+            not that any item was accepted: `Submission.wait` tells that.
+        reveal_until_at: The Unix time by which the data must be revealed, or None unless the state is "committed".
         items: The number of submitted items.
-        claimed_wei: What its contributor has claimed from the campaign.
+        claimed_wei: What the contributor has claimed from this campaign, for all of its submissions.
         pay_expected_at: The Unix time by which a pending submission should be paid unless somebody appeals.
     """
 
@@ -37,7 +40,7 @@ class SubmissionStatus:
 
 
 def statuses(session: Session) -> list[SubmissionStatus]:
-    """Return the states of the wallet's submissions."""
+    """Return the status of every submission of data that the wallet has made on this chain. Needs no password."""
     address = session.address
     client = session.reader
     client.history.refresh()
@@ -59,13 +62,20 @@ def statuses(session: Session) -> list[SubmissionStatus]:
 
 
 def submission_state(projection: Projection, submission: int, *, is_late: bool) -> str:
-    """Return a submission's one-word status. It `is_late` once the deadline for its reveal has passed."""
+    """Return the word for a submission's progress, such as "revealed". `SubmissionStatus.state` lists the words.
+
+    Args:
+        projection: The contracts' state, as derived from their events.
+        submission: The submission's ID.
+        is_late: Whether the deadline for revealing the submission's data has passed.
+    """
     found = projection.submissions[submission]
     is_overdue = found.state is SubmissionState.COMMITTED and is_late
     if is_overdue or found.state is SubmissionState.EXPIRED:
         return "missed"
     result = projection.rewards.get(found.job_id)
     if found.state is SubmissionState.REVEALED and result:
+        # The result marks each submission that validators could not fetch with one bit, in words of 256 bits.
         unavailable = sum(word << 256 * index for index, word in enumerate(result.penalties))
         return "unavailable" if unavailable & submission_bit(submission) else "settled"
     return found.state.name.lower()

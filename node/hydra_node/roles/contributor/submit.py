@@ -1,10 +1,12 @@
-"""The contributor's path: commit, reveal, provide the data until validators hold it, and claim the reward.
+"""Deliver prepared data to a campaign and claim its pay, with a commit-reveal scheme. Start at `Submitter.contribute`.
 
-Every step follows from the chain and from the stored opening, so a rerun resumes. The salt
-derives from the wallet and the data, so that also works on another machine.
+Of two equal items, validators pay for the one that was announced first. If a contributor simply published its data,
+somebody could copy it and get ahead. So the contributor first *commits*: it posts only a salted hash, with a deposit
+called the *bond*. Once that transaction is final, it *reveals* the data's CID, and serves the data until validators
+hold it.
 
-A copy belongs to the earliest commitment, so a contributor first posts only a salted hash. It reveals the data's CID
-once that commitment is final, when no copy can get ahead of it.
+Every step follows from the chain and from a `CommitmentOpening`, so rerunning an interrupted submission resumes it. The
+salt is derived from the wallet and the data, so that also works on another machine.
 """
 
 import asyncio
@@ -53,15 +55,20 @@ log = logging.getLogger(__name__)
 
 
 RevealArgs = tuple[bytes, int, str]
-"""The arguments of the registry's `reveal` between the submission ID and the salt."""
+"""What a contributor discloses on chain about its data: the items' Merkle root, their number, and the payload's CID."""
 
 
 @dataclass(frozen=True, slots=True)
 class PreparedSubmission:
-    """A packed payload, and the values to reveal for it.
+    """A contributor's items, checked and packed so that `Submitter.contribute` can submit them. See `prepare_items`.
 
-    `admission` has the conditions that the contributor has agreed to. Without it, those at the commitment apply.
-    With `only_resume`, the contributor has agreed to no new commitment at all.
+    Attributes:
+        payload: All items, packed into one file.
+        items_root: The Merkle root of the items' hashes.
+        item_count: The number of items.
+        admission: The conditions to which the contributor has agreed. None accepts those that apply when it commits.
+        only_resume: Whether the contributor has agreed only to continue an earlier submission, and to pay for no new
+            one.
     """
 
     payload: bytes
@@ -71,13 +78,16 @@ class PreparedSubmission:
     only_resume: bool = False
 
     def reveal_args(self, cid: str) -> RevealArgs:
-        """Return what is revealed on chain for the payload at `cid`."""
+        """Return the Merkle root, the item count and the `cid` of the payload, which the reveal discloses."""
         return (self.items_root, self.item_count, cid)
 
 
 @dataclass(frozen=True, slots=True)
 class CommitmentOpening:
-    """What opens a `commitment`. It is stored before the commitment is sent, so that a node can reveal it alone."""
+    """The secret values behind the hash with which a submission is announced on chain, together with that `commitment`.
+
+    They are saved to disk before the hash is sent, so that a background node can reveal them if the command dies.
+    """
 
     items_root: bytes
     item_count: int
@@ -86,13 +96,18 @@ class CommitmentOpening:
     commitment: bytes
 
     def reveal(self, client: ChainClient, submission: int) -> None:
-        """Reveal the submission on chain. Blocking, and safe to repeat."""
+        """Send the transaction that discloses these values for a submission. Blocking, and safe to repeat."""
         revealed = (self.items_root, self.item_count, self.cid)
         client.submissions.reveal(submission, *revealed, self.salt, key=f"reveal-{submission}-{self.commitment.hex()}")
 
 
 def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str) -> PreparedSubmission:
-    """Pack items, which errors call `name`. Raises HydraError or MalformedSubmissionError."""
+    """Check items against a campaign's policy, and pack and hash them for submission. Errors call the data `name`.
+
+    Raises:
+        HydraError: There are more items than one submission may have.
+        MalformedSubmissionError: An item does not fit the campaign's columns.
+    """
     if len(found) > policy.max_items:
         raise HydraError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
     items.check(policy.columns, found)
@@ -103,12 +118,15 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str
 def new_opening(
     client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes
 ) -> CommitmentOpening:
-    """Compute a commitment, without sending it."""
+    """Compute the salted hash that would announce a submission, and return it with its inputs. Nothing is sent."""
     return CommitmentOpening(*revealed, salt, commitment_of(client, campaign, contributor, revealed, salt))
 
 
 def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes) -> bytes:
-    """Compute `SubmissionRegistry.commitmentOf` locally, since a call would disclose the CID to the RPC provider."""
+    """Return the salted hash with which a contributor announces a submission on chain without disclosing its data.
+
+    This repeats `SubmissionRegistry.commitmentOf` locally, since calling it would show the CID to the RPC provider.
+    """
     root, count, cid = revealed
     content = keccak(encode(["bytes32", "uint32", "bytes32"], [root, count, keccak(text=cid)]))
     values = [client.deployment.chain_id, client.submissions.address, campaign, contributor, content, salt]
@@ -129,17 +147,17 @@ _WAITING_HINT = (
 
 
 class NotRevealedError(HydraError):
-    """The submission can no longer be revealed."""
+    """A submission cannot be completed, because it was withdrawn, or its data was not disclosed on chain in time."""
 
 
 class Submitter:
-    """Submits data to one campaign.
+    """Takes a wallet's submissions to one campaign through all their stages, from the first transaction to the pay.
 
     Args:
-        host: Running node that provides the data to validators.
-        client: Chain client with the wallet that pays.
-        secrets: Durable store for the openings of commitments.
-        campaign: Campaign ID.
+        host: The running peer-to-peer node that serves the data to validators.
+        client: The chain client with the contributor's wallet.
+        secrets: Durable storage for the `CommitmentOpening` of each submission.
+        campaign: The campaign's ID.
         report: Receives the events.
     """
 
@@ -153,15 +171,20 @@ class Submitter:
         self._served: dict[Cid, bytes] = {}
 
     async def contribute(self, prepared: PreparedSubmission, *, wait: bool = True) -> int:
-        """Take a submission from its commitment to its pay, and return its ID.
+        """Announce items on chain, deliver them to validators, wait for their score, and claim the pay.
+
+        If the same items were submitted before, this resumes that submission, and pays nothing again.
 
         Args:
             prepared: The result of `prepare_items`.
-            wait: If False, return once a quorum of validators holds the data.
+            wait: If False, return as soon as a quorum of validators holds the data.
+
+        Returns:
+            The submission's ID.
 
         Raises:
-            JobEndedError: No committee accepted the campaign.
-            NotRevealedError: The submission was revoked, or not revealed in time.
+            JobEndedError: No validators accepted the campaign.
+            NotRevealedError: The submission was withdrawn, or not revealed in time.
         """
         submission, opening = await self._store_and_commit(prepared)
         submission = await self._deliver(submission, opening)
@@ -172,7 +195,11 @@ class Submitter:
         return submission
 
     async def resume(self, submission: int) -> Scored:
-        """Take one of the wallet's submissions from where it is to its pay. Raises NotRevealedError."""
+        """Continue this wallet's submission with the given ID until it is paid, and return its score.
+
+        Raises:
+            NotRevealedError: The data can no longer be revealed, or only by the machine that has submitted it.
+        """
         await asyncio.to_thread(self._client.history.refresh)
         if not self._is_revealed(submission):
             await self._require_revealable(submission)
@@ -217,16 +244,16 @@ class Submitter:
         return bool(self._find(events.Revealed, submission_id=submission, contributor=self._client.address))
 
     async def policy(self) -> CampaignPolicy:
-        """Fetch the campaign's policy. See `fetch_policy`."""
+        """Download the policy that says what the campaign collects. See `fetch_policy` for the errors."""
         return await fetch_policy(self._client, self._host, self._campaign)
 
     async def is_committed(self, prepared: PreparedSubmission) -> bool:
-        """Return whether `prepared` is already committed, in which case `contribute` resumes without a second bond."""
+        """Return whether this wallet has already announced these items on chain. `contribute` then only resumes."""
         opening = await asyncio.to_thread(self._derive_opening, prepared)
         return self._commit_event(opening) is not None
 
     async def outcome(self, submission: int) -> Scored:
-        """Wait until the campaign ends, settle the bond, and return the result of `submission`."""
+        """Serve a submission's data, wait for the campaign's end, collect the deposit, and return the score."""
         await self._serve(submission)
         await race(self._follow_round(submission), repair_content(self._host, self._served))
         await self._settle_bond(submission)
@@ -237,7 +264,7 @@ class Submitter:
     # Commit and reveal
 
     def _derive_opening(self, prepared: PreparedSubmission) -> CommitmentOpening:
-        """Return the opening of a submission. Blocking."""
+        """Compute a submission's commitment, with a salt that the same wallet and data always reproduce. Blocking."""
         client = self._client
         client.history.refresh()
         content = hashlib.sha256(prepared.payload).hexdigest()
@@ -248,7 +275,7 @@ class Submitter:
             salt = client.derive_secret(f"submission-salt/{attempt}")
             opening = new_opening(client, self._campaign, client.address, revealed, salt)
             committed = self._commit_event(opening)
-            # A lost place is not restored, so the items then start afresh.
+            # A submission that was withdrawn or not revealed in time cannot be revived, so it gets the next salt.
             if committed is None or is_queued(client.history, committed):
                 return opening
             earlier_attempts += 1
@@ -278,7 +305,7 @@ class Submitter:
         return submission
 
     def _commit_event(self, opening: CommitmentOpening, *, final: bool = False) -> events.Committed | None:
-        """Return the contributor's own commitment. Others may have copied it."""
+        """Return the event of this wallet's commitment. Another account may have posted the same hash."""
         commits = self._find(events.Committed, final=final, contributor=self._client.address, job_id=self._campaign)
         return next((each for each in commits if each.commitment == opening.commitment), None)
 
@@ -347,7 +374,7 @@ class Submitter:
     # The validators' round
 
     async def _serve(self, submission: int) -> None:
-        """Provide the data until a quorum holds it, or until a vote has decided without waiting for that."""
+        """Serve the data until a quorum of validators holds it, or until they have proposed a result without it."""
 
         async def explain_wait() -> None:
             # There is no timeout, because a contributor that gave up would lose its bond.
@@ -375,7 +402,7 @@ class Submitter:
         return await lifecycle.wait_for(self._client, self._campaign, when_decided, "its end")
 
     async def _follow_round(self, submission: int) -> None:
-        """Wait for the campaign's end, and report a result while it can be appealed."""
+        """Wait for the campaign's end. On the way, report the proposed result while it can still be appealed."""
         job = await self._until_result(submission)
         if not job.ended_at:
             await self._report_proposal(submission, self._find(events.ResultProposed, job_id=self._campaign)[-1])
@@ -413,7 +440,10 @@ class Submitter:
 
 
 async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
-    """Re-add corrupted content from `served` until canceled, since no peer may have a copy yet."""
+    """Watch the node's block store until canceled, and add a file of `served` again whenever its blocks are damaged.
+
+    `served` maps CIDs to contents. Until validators have fetched a submission, no peer could supply a lost block.
+    """
     seen: tuple[int, ...] = ()
     while True:
         now = await asyncio.to_thread(host.store.changes)
@@ -429,7 +459,16 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
 
 
 def reveal_due_submissions(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
-    """Reveal the final commitments that this account paid for, `after` this fraction of a window. Blocking."""
+    """Disclose the data of those submissions to a campaign that this wallet has announced, but not yet revealed.
+
+    A background node calls this, so that a deposit is not lost if the command that made it has died. Blocking.
+
+    Args:
+        host: The wallet's node, whose folder holds the secret values.
+        client: The chain client with the wallet that has paid for the submissions.
+        campaign: The campaign's ID.
+        after: The fraction of the campaign's voting window for which a submission is left to its own command.
+    """
     secrets = SecretStore(host.directory / "secrets")
     history = client.history
     window = lifecycle.job_state(history, campaign).window
@@ -449,9 +488,13 @@ def reveal_due_submissions(host: Host, client: ChainClient, campaign: int, after
 
 
 def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> None:
-    """Revoke a submission, and delete its blocks from `folder`.
+    """Withdraw one of the wallet's submissions on chain, and delete its data from the node's directory `folder`.
 
-    `secrets` is the submitter's store. Idempotent, and safe while the node runs. Raises HydraError or RevertedError.
+    This is safe to repeat, and safe while the node runs. `secrets` is the store that the `Submitter` was given.
+
+    Raises:
+        HydraError: The submission is not this wallet's.
+        RevertedError: The contract refuses the withdrawal.
     """
     history = client.history
     history.refresh()

@@ -1,4 +1,7 @@
-"""A contributor's path from its data to its pay: read and check the data, ask for consent, and run a `Submitter`."""
+"""What a user goes through to submit a file to a campaign: checking the data, seeing the terms, and consenting.
+
+The transactions and the delivery are left to `Submitter`.
+"""
 
 import asyncio
 from collections.abc import Iterator
@@ -43,7 +46,10 @@ def submit(
     invitation: str,
     wait: bool,
 ) -> int:
-    """Commit to the data, unless that is done, and return the submission's number. See `Campaign.submit`."""
+    """Submit a file or folder to a campaign, once the user has agreed to its terms, and return the submission's ID.
+
+    Submitting the same data again resumes the first submission. `Campaign.submit` describes the arguments.
+    """
     link_key = invitation_key(invitation, campaign) if invitation else None
     node = WalletNode(session)
 
@@ -69,6 +75,7 @@ def submit(
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if is_committed:
+        # The user is asked nothing here, so no new deposit may be paid if the earlier submission has just lapsed.
         prepared = replace(prepared, only_resume=True)
     else:
         admission = _admit(client, campaign, policy, link_key)
@@ -87,7 +94,11 @@ def submit(
 
 
 def read_items(table: Table, view: RowView, prompts: Prompts | None) -> list[Item]:
-    """Return the items of a table. Raises InvalidDataError for a row whose prompt the sponsor has not posted."""
+    """Encode all rows of a contributor's table as the items of a campaign, whose columns `view` describes.
+
+    Raises:
+        InvalidDataError: A row does not fit the columns or, if the sponsor has posted `prompts`, answers none of them.
+    """
     located = nonblank_items(table, view)
     unknown = [where for where, item in located if prompts and prompts.find(item) is None]
     if prompts and unknown:
@@ -160,7 +171,7 @@ def _consent_question(client: ChainClient, campaign: int, policy: CampaignPolicy
 
 
 async def resume(session: Session, report: Listener, campaign: int, number: int) -> Scored:
-    """Start the contributor's node, and take a submission from where it is to its pay."""
+    """Start the wallet's node, continue submission `number` until it is scored and paid, and return its result."""
     client, node = session.signer, WalletNode(session)
     async with node.shared(client, campaign) as host:
         submitter = Submitter(host, client, node.secrets(), campaign, report)
@@ -169,7 +180,7 @@ async def resume(session: Session, report: Listener, campaign: int, number: int)
 
 
 def revoke(session: Session, number: int) -> None:
-    """Revoke a submission, once the user has agreed. See `Submission.cancel`."""
+    """Withdraw the submission with the ID `number` and delete its data from this machine, once the user has agreed."""
     client, node = session.signer, WalletNode(session)
     cost = client.about_money(" Until the campaign closes, this costs the bond.")
     session.confirm(f"Revoke submission {number} for good?{cost}")

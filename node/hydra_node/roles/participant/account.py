@@ -1,4 +1,9 @@
-"""A wallet's tokens: its balances, stakes, transfers and claims."""
+"""Show, stake, send and claim a wallet's tokens. These functions block, and implement the like-named `Client` methods.
+
+Amounts named `wei` are integers in the token's smallest unit. *Stake* is a deposit that a trainer or validator loses if
+it cheats. The part of it that backs running jobs is *allocated*. Getting stake back takes two steps: `unstake` starts a
+waiting time called *unbonding*, and `withdraw` pays out afterward.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,19 +29,23 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
 Amount = str | int
-"""A number of tokens, such as 100, "0.5" or "100 USDC". It is never in wei, unless it says so."""
+"""A number of whole tokens as a user writes it, such as 100, "0.5" or "100 USDC". It is in wei only if it says so."""
 _CHAIN = Busy("waiting for the chain")
 
 
 class Balance(Event, frozen=True, kw_only=True):
-    """What an account holds. `print` shows it in words.
+    """An event with an account's tokens, stakes and unclaimed pay. Its message states the same in words.
 
     Attributes:
-        stake_wei: The stake by role, "trainer" or "validator". Jobs have `allocated_wei` of it.
-        unbonding_wei: The stake by role that is unbonding.
-        claimable_wei: The rewards, fees and refunds that `claim` would collect.
-        pending: The results that are not final yet.
-        unreadable_jobs: The jobs whose rewards no peer provided, so that there may be more to claim.
+        address: The account's address.
+        tokens_wei: The tokens that the account can spend, in the token's smallest unit.
+        gas_wei: The account's balance of the chain's own coin, which pays for transactions.
+        stake_wei: The staked tokens by role, "trainer" or "validator".
+        allocated_wei: The part of each stake that backs running jobs.
+        unbonding_wei: The tokens by role that have been unstaked, but not yet withdrawn.
+        claimable_wei: The rewards, fees and refunds that `Client.claim` would collect.
+        pending: A notice for each job whose result can still be appealed, so that its pay cannot be claimed yet.
+        unreadable_jobs: The jobs whose list of rewards no peer provided. There may be more to claim from them.
     """
 
     address: str
@@ -52,7 +61,16 @@ class Balance(Event, frozen=True, kw_only=True):
 
 @dataclass(frozen=True)
 class Transaction:
-    """A `call` that the wallet has sent, with the `hashes` of its attempts and the `reason` of a failure or delay."""
+    """A transaction that the wallet has sent from this machine, as `hydra-node tx list` shows it.
+
+    Attributes:
+        number: The transaction's number in this machine's own record. It is not the nonce.
+        state: Whether the transaction is pending, or how it has ended.
+        call: What the transaction does, in words.
+        created_at: The Unix time at which the transaction was first recorded.
+        hashes: The hash of each version that was sent. A transaction is sent again with a higher fee if it is stuck.
+        reason: Why the transaction has failed or is delayed, or "".
+    """
 
     number: int
     state: TxState
@@ -63,7 +81,10 @@ class Transaction:
 
 
 def require_tokens(client: ChainClient, wei: int) -> None:
-    """Raise InvalidOptionError if the token balance is below `wei`. Call this before prompting for confirmation."""
+    """Raise InvalidOptionError if the wallet has fewer than `wei` tokens. The error says how to get more.
+
+    Call this before asking the user to confirm a payment, so that nobody agrees to something that must fail.
+    """
     tokens = client.token.balance_of(client.address)
     # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
     if tokens < wei and not (client.sender and client.sender.recently_interrupted()):
@@ -76,7 +97,7 @@ def require_tokens(client: ChainClient, wei: int) -> None:
 
 
 def warn_if_unfunded(session: Session, address: str) -> None:
-    """Warn of an address that cannot pay for gas, which often is a wallet's address on another network."""
+    """Warn the user if `address` has no ether for gas, which suggests that it belongs to another network."""
     if not session.reader.rpc.balance_of(address):
         session.note(
             f"warning: {address} has no ether for gas on this network; check that its owner sees this address in: "
@@ -85,7 +106,12 @@ def warn_if_unfunded(session: Session, address: str) -> None:
 
 
 def positive_amount(amount: Amount, currency: Currency) -> int:
-    """Parse a positive token amount into wei. Raises InvalidAmountError, InvalidOptionError."""
+    """Convert an amount of tokens that a user has written into the token's smallest unit (wei).
+
+    Raises:
+        InvalidAmountError: The text is not an amount of this currency.
+        InvalidOptionError: The amount is zero.
+    """
     wei = currency.parse(str(amount))
     if not wei:
         raise InvalidOptionError(f"invalid amount {amount!r}", expected="an amount above 0")
@@ -97,19 +123,25 @@ def _means_all(amount: Amount, currency: Currency) -> bool:
 
 
 def job_name(client: ChainClient, number: int) -> str:
-    """Return what users call a job, such as "campaign 1" or "job 2"."""
+    """Return the name by which messages call the job or campaign with this ID, such as "campaign 1" or "job 2"."""
     return display_name(client.escrow.job(number).kind, number)
 
 
 def parse_role(name: str) -> Role:
-    """Return the role "trainer" or "validator". Raises InvalidOptionError."""
+    """Convert the name "trainer" or "validator" into a `Role`. Raises InvalidOptionError for any other name."""
     if name.upper() not in Role.__members__:
         raise InvalidOptionError(f"invalid role {name!r}", expected="trainer or validator")
     return Role[name.upper()]
 
 
 def confirm_stake(session: Session, client: ChainClient, role: Role, stake: Amount) -> int:
-    """Return a worker's target stake in wei, or 0, once the wallet has the tokens and the user has agreed."""
+    """Ask the user to agree to raising the wallet's stake to `stake` tokens, and return that amount in wei.
+
+    This sends no transaction. If `stake` is empty or 0, it asks nothing and returns 0.
+
+    Raises:
+        InvalidOptionError: The wallet lacks the tokens that it would have to add.
+    """
     if not stake:
         return 0
     wei = positive_amount(stake, client.currency)
@@ -121,7 +153,10 @@ def confirm_stake(session: Session, client: ChainClient, role: Role, stake: Amou
 # Staking, unstaking and each transfer report within `operation`. If that fails, repeating the call pays nothing more.
 
 
+# Staking, unstaking and each transfer report their success inside `client.operation()`. If the process dies before the
+# user has seen that report, repeating the command finds the same transaction, and pays nothing more.
 def stake(session: Session, amount: Amount, role: Role) -> None:
+    """Deposit `amount` further tokens as the wallet's stake for `role`, once the user has agreed."""
     client = session.signer
     name = role.name.lower()
     wei = positive_amount(amount, client.currency)
@@ -135,6 +170,11 @@ def stake(session: Session, amount: Amount, role: Role) -> None:
 
 
 def unstake(session: Session, amount: Amount, role: Role) -> int:
+    """Start the waiting time for `amount` of the wallet's stake, or for "all" that no running job needs.
+
+    Returns:
+        The Unix time from which `withdraw` can pay the tokens out.
+    """
     client = session.signer
     name = role.name.lower()
     wanted = None if _means_all(amount, client.currency) else positive_amount(amount, client.currency)
@@ -150,6 +190,7 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
 
 
 def transfer(session: Session, amount: Amount, to: str) -> None:
+    """Send tokens, or ether if `amount` names ETH, to an address or a local wallet, once the user has agreed."""
     receiver = session.address_of(to)
     # A token may call itself ETH. All of its amounts are then shown so, and must mean the token here too.
     if _symbol_of(amount) == ETHER.symbol != session.signer.currency.symbol.upper():
@@ -193,6 +234,7 @@ def _transfer_gas(session: Session, amount: Amount, receiver: str) -> None:
 
 
 def withdraw(session: Session, role: Role) -> int:
+    """Move the stake whose waiting time has ended back into the wallet, and return its amount in wei."""
     client = session.signer
     session.report(_CHAIN)
     paid = client.stakes.withdraw(role).event(events.Withdrawn).amount
@@ -201,6 +243,7 @@ def withdraw(session: Session, role: Role) -> int:
 
 
 def transactions(session: Session) -> list[Transaction]:
+    """Return the transactions that the wallet has sent from this machine, with their states. Needs no password."""
     address = session.address
     rpc = session.reader.rpc
     outbox = Outbox(outbox_path(chain_name(rpc), address, session.accounts_folder))
@@ -215,6 +258,7 @@ def transactions(session: Session) -> list[Transaction]:
 
 
 def cancel_transaction(session: Session, number: int) -> None:
+    """Replace a pending transaction by one that does nothing, once the user has agreed. See `Transaction.number`."""
     sender = session.signer.sender
     assert sender is not None
     title = sender.outbox.entry(number).call.title
@@ -223,10 +267,10 @@ def cancel_transaction(session: Session, number: int) -> None:
 
 
 def _require_unallocated(client: ChainClient, role: Role, wei: int | None) -> int:
-    """Release the stake and bonds that can be, and return `wei`, or for None all that is then free.
+    """Release the stake that ended jobs still hold, and return how much to unstake: `wei`, or all free stake for None.
 
     Raises:
-        InvalidOptionError: Less than `wei` is free, or nothing.
+        InvalidOptionError: No stake is free, or less than `wei`.
     """
     client.history.refresh()
     for job in {event.job_id for event in client.history.find(events.Allocated, role=role, operator=client.address)}:
@@ -246,6 +290,7 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int | None) -> in
 
 
 def balance(session: Session) -> Balance:
+    """Read the wallet's tokens, stakes and unclaimed pay from the chain and from peers. Needs no password."""
     address = session.address
     client = session.reader
     show = client.currency.format
@@ -306,13 +351,18 @@ def _unclaimed_rewards(session: Session, address: str) -> tuple[int, Sequence[in
 
 
 def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: int, *, currency: Currency) -> str:
-    """Describe a pending stake withdrawal at chain time `now`."""
+    """Say until when `amount` wei of unstaked tokens must wait or, after `ready_at`, how to withdraw them."""
     if now < ready_at:
         return f"{currency.format(amount)} unbonding as {role} until {format_timestamp(ready_at)}"
     return f"{currency.format(amount)} to withdraw: hydra-node unstake --role {role} --wallet {wallet}"
 
 
 def claim(session: Session) -> int:
+    """Collect all that the contracts owe the wallet, report any pay that is not final yet, and return the wei received.
+
+    Raises:
+        HydraError: No peer provided some job's list of rewards. Everything else has been claimed.
+    """
     client = session.signer
     claimed = claim_available(session)
     pending = _pending_results(client, client.address)
@@ -327,7 +377,13 @@ def claim(session: Session) -> int:
 
 
 class ClaimOutcome(NamedTuple):
-    """The wei that a claim has `paid` and the stake that it has `released`, and the jobs whose rewards no peer had."""
+    """The result of `claim_available`.
+
+    Attributes:
+        paid: The rewards, fees and refunds that the wallet has received, in wei.
+        released: The stake that jobs no longer hold, in wei.
+        unreadable: The jobs from which nothing could be claimed, because no peer provided their list of rewards.
+    """
 
     paid: int
     released: int
@@ -335,7 +391,10 @@ class ClaimOutcome(NamedTuple):
 
 
 def claim_available(session: Session) -> ClaimOutcome:
-    """Collect the wallet's rewards, fees and refunds, free the stake of ended jobs, and report each amount."""
+    """Collect the wallet's rewards, fees and refunds, free the stake of ended jobs, and report each amount.
+
+    Unlike `claim`, this raises no error for a job whose list of rewards is unavailable, but names it in the result.
+    """
     from hydra_node.protocol.claims import RewardAmounts, claim_everything
 
     client = session.signer

@@ -20,6 +20,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 
 REPORT_SECONDS = 3.0
+"""The interval at which a trainer tells the host its state, and at which a sponsor asks for all states again."""
 MAX_TEXT_LENGTH = 160
 MAX_CORES = 1024
 MAX_NAMED = 6  # in one line, which must stay readable for a whole class
@@ -28,7 +29,7 @@ log = logging.getLogger(__name__)
 
 
 class ComputerState(StrEnum):
-    """Whether a computer can train now."""
+    """What a computer of a hosted network is doing: waiting for work, training, paused, or offline."""
 
     READY = auto()
     TRAINING = auto()
@@ -60,7 +61,10 @@ class Computer:
 
 
 def fetch_computers(rpc: Rpc) -> list[Computer]:
-    """Ask the host for the network's computers. Without a host, or for a member who may not sponsor, there are none."""
+    """Ask the host for the state of every computer and browser tab that could train on its network.
+
+    The list is empty on a network without a host, and for a member whom the host does not allow to open jobs.
+    """
     if rpc.host_key is None:
         return []
     try:
@@ -70,7 +74,10 @@ def fetch_computers(rpc: Rpc) -> list[Computer]:
 
 
 async def keep_host_informed(url: str, describe: Callable[[], Sequence[Computer]]) -> None:
-    """Send the host at `url` what `describe` returns, until canceled. On a network without a host, do nothing."""
+    """Send the host at `url` the states that `describe` returns, every few seconds, until the task is canceled.
+
+    On a network without a host, this returns at once.
+    """
     # The trainer's own connection waits out an outage, after which it would deliver a report that is hours old.
     rpc = Rpc(url, retry_timeout=0)
     while rpc.host_key is not None:
@@ -83,7 +90,11 @@ async def keep_host_informed(url: str, describe: Callable[[], Sequence[Computer]
 
 
 def count_trainers(computers: Sequence[Computer], *, takes_tabs: bool) -> int:
-    """Count the trainers that a job could have now. If the job `takes_tabs`, all tabs together are one trainer."""
+    """Count the `computers` that are ready or training, which is how many trainers a job could have now.
+
+    Browser tabs count only if the job `takes_tabs`. All of them then count as one, because the host's page combines
+    their work, and joins the job as a single trainer.
+    """
     able = [each for each in computers if each.state in (ComputerState.READY, ComputerState.TRAINING)]
     members = [each for each in able if not each.is_tab]
     has_tabs = takes_tabs and len(members) < len(able)
@@ -91,7 +102,10 @@ def count_trainers(computers: Sequence[Computer], *, takes_tabs: bool) -> int:
 
 
 def describe_computers(computers: Sequence[Computer]) -> str:
-    """Return a line such as "Ann is paused (on battery); Bob is away", with those who are away at its end."""
+    """Format the states of computers as one line, such as "Ann is paused (on battery); Bob is away".
+
+    Only the first few are named, and those that are away come last.
+    """
     ordered = sorted(computers, key=lambda each: each.state is ComputerState.AWAY)
     text = "; ".join(map(str, ordered[:MAX_NAMED]))
     return f"{text}; and {len(ordered) - MAX_NAMED} more" if len(ordered) > MAX_NAMED else text

@@ -1,4 +1,7 @@
-"""Import, export and copy datasets on a wallet's node. A dataset is named by its CID. These functions block."""
+"""Import and export datasets through the IPFS block store of a wallet's node. These functions block.
+
+A dataset is named by its CID, the hash of its content.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ _WRITERS = {"": exporting.export_folder, ".parquet": exporting.export_parquet, "
 
 
 def reachable_chain(session: Session) -> ChainClient | None:
-    """Return a connection that needs no wallet, or None if no network is configured or its endpoint is down."""
+    """Return a read-only connection to the chain, or None if no network is configured or its endpoint is down."""
     if not session.has_network:
         return None
     try:
@@ -41,7 +44,10 @@ def reachable_chain(session: Session) -> ChainClient | None:
 
 
 def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
-    """Return a dataset without the rows that have been withdrawn by now. See `apply_withdrawals`."""
+    """Download the dataset `cid`, and return a version of it without the rows that contributors have withdrawn by now.
+
+    If the chain cannot be asked about withdrawals, this only warns. See `apply_withdrawals`.
+    """
     client = reachable_chain(session)
     is_new = bool(WalletNode(session).block_store().missing([cid]))
 
@@ -59,7 +65,10 @@ def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
 
 @contextmanager
 def open_source(session: Session, source: str, columns: ReadOptions) -> Iterator[Table]:
-    """Like `open_table` for rows that will be published, also for the CID of a dataset."""
+    """Open a file, a folder or a dataset's CID as a table of rows that are going to be published.
+
+    Because the rows will be public, they are checked for personal data. A CID is fetched from peers.
+    """
     with ExitStack() as stack:
         if importing.dataset_cid(source):
             yield run_with_peers(
@@ -71,7 +80,7 @@ def open_source(session: Session, source: str, columns: ReadOptions) -> Iterator
 
 
 def create(session: Session, source: str, columns: ReadOptions, license_name: str) -> str:
-    """Import data into the node's block store, and return the dataset's CID. See `Client.create_dataset`."""
+    """Import a file or folder as a dataset into the node's block store, and return the dataset's CID."""
 
     def store(ipfs: IpfsClient) -> str:
         cid = importing.create(ipfs, source, columns, license_name=license_name, report=session.note)
@@ -84,7 +93,10 @@ def create(session: Session, source: str, columns: ReadOptions, license_name: st
 
 
 def export(session: Session, dataset: str, path: Path) -> int:
-    """Download a dataset, save it at `path`, and return its number of items. See `Dataset.export`."""
+    """Download the dataset with the CID `dataset`, save it at `path`, and return its number of items.
+
+    Withdrawn rows are left out. `path` must be new, and names a folder, a .parquet file or a .csv file.
+    """
     write_files = _WRITERS.get(path.suffix.lower())
     if write_files is None:
         raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .csv")
@@ -108,7 +120,10 @@ def export(session: Session, dataset: str, path: Path) -> int:
 
 
 def run_with_peers(session: Session, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
-    """Run blocking work on the node's block store, which fetches what it lacks from peers."""
+    """Start or share the wallet's peer-to-peer node, and return `work(ipfs)`, which runs in a thread.
+
+    The IPFS client fetches missing blocks from peers. With a chain `client`, peers are also found through the chain.
+    """
 
     async def run(_report: Listener) -> T:
         async with WalletNode(session).guest(client) as host:

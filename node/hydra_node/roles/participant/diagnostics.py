@@ -1,4 +1,8 @@
-"""Check whether this machine, its wallet and its connections are fit to take part in a network."""
+"""The checks of `hydra-node doctor`: whether this machine, its wallet and its connections can take part in a network.
+
+Start at `diagnose`. Most of the checks return a line that says what they saw, and raise a HydraError with a remedy
+if something is wrong. `run_check` turns either outcome into a `Finding`.
+"""
 
 import asyncio
 import contextlib
@@ -41,13 +45,13 @@ DETOUR_SECONDS = 6.0  # to search the local network for a host that has moved, a
 MAX_CLOCK_SKEW = 120
 CHECK_SECONDS = 10.0
 MIN_GAS = 1_000_000
-"""Gas for about ten transactions."""
+"""The gas of about ten ordinary transactions, or one large one. A wallet should be able to pay for this much."""
 _SANDBOX_LIMITS = CallLimits(seconds=1800, memory=4 * 10**9)  # a driver compiles the whole self-test
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check.
+    """The result of one check of `hydra-node doctor`, which looks for problems in a machine's setup.
 
     Attributes:
         check: What was checked, such as "disk" or "reachable".
@@ -61,7 +65,10 @@ class Finding:
 
 
 def diagnose(session: Session) -> list[Finding]:
-    """Run every check. A failure becomes a finding, so that one problem does not hide the next."""
+    """Check this machine's disk, arithmetic, sandbox, GPUs, keys, chain connection and peers, and return the findings.
+
+    A failed check becomes a finding instead of an exception, so that one problem does not hide the next.
+    """
     config = session.config
     findings = [
         run_check("disk", lambda: check_disk(config.data_dir or config.home)),
@@ -86,7 +93,7 @@ def diagnose(session: Session) -> list[Finding]:
 
 
 def run_check(check: str, probe: Callable[[], str]) -> Finding:
-    """Run `probe`, which returns a summary on success and raises on failure."""
+    """Call `probe`, and return a finding named `check` with the text that it returns or the error that it raises."""
     try:
         return Finding(check, probe())
     except (HydraError, OSError) as error:
@@ -105,13 +112,19 @@ def check_disk(folder: Path) -> str:
 
 
 def check_arithmetic() -> str:
-    """Check that the CPU reproduces the known results of the exact arithmetic, on which a trainer stakes."""
+    """Check that this CPU computes the expected bits in the self-test of Hydra's exact arithmetic, and state its speed.
+
+    A trainer whose CPU gave other bits would be taken for a cheat, and lose its stake.
+    """
     self_test.check("cpu")
     return f"the CPU passes the self-test of version {graph.VERSION}; {_format_speed(devices.speed('cpu'))} per thread"
 
 
 def check_sandbox() -> str:
-    """Check that a sandbox starts, and say how far it is confined. Jobs run even where it is not."""
+    """Check that the child process in which jobs run can start, and say how well it is isolated from this machine.
+
+    Missing isolation is only a warning, because jobs run without it too.
+    """
     try:
         call_once(partial(allocator.release_freed_memory), _SANDBOX_LIMITS)  # any call will do
     except CouldNotCheckError as error:
@@ -122,7 +135,10 @@ def check_sandbox() -> str:
 
 
 def check_devices() -> list[Finding]:
-    """List each OpenCL device with its driver, verdict and speed. None is a problem, since the CPU can do all work."""
+    """Return a finding for each OpenCL device, such as a GPU, with its self-test's result and its speed.
+
+    No finding counts as a problem, since the CPU can do all work.
+    """
     if not extras.installed(extras.Extra.GPU):
         return [Finding("opencl", 'not checked; to use a GPU, run in the Hydra checkout: pip install ".[gpu]"')]
     try:
@@ -153,7 +169,7 @@ def _format_speed(multiply_adds: float) -> str:
 
 
 def check_kubo(api: str) -> str:
-    """Check that the Kubo daemon responds."""
+    """Check that the external IPFS daemon (Kubo) at the address `api` responds, and state its version."""
     with IpfsClient(api, timeout=10) as kubo:
         return f"version {kubo.version()} at {api}"
 
@@ -193,14 +209,14 @@ def check_chain(client: ChainClient, session: Session) -> list[Finding]:
 
 
 def check_contracts(deployment: Deployment) -> str:
-    """Check that the contracts are this release's. Calls to those of another would revert without a reason."""
+    """Check that a network's contracts belong to this release of Hydra. Calls to others would just revert."""
     if not releases.is_of_this_release(deployment):
         raise deployment.mismatch()
     return f"connected to chain {deployment.chain_id} with {len(deployment.addresses)} contracts"
 
 
 def check_fees(client: ChainClient, max_fee: int) -> str:
-    """Check that the cap of `max_fee` wei admits a large transaction at the current price of gas."""
+    """Check that the user's limit on fees, `max_fee` wei, admits a large transaction at today's gas price."""
     cost = MIN_GAS * current_price(market_fees(client.rpc))
     if cost > max_fee:
         raise FeeCapError("a large transaction", cost, max_fee)
@@ -233,7 +249,10 @@ def _compare_clocks(client: ChainClient) -> str:
 
 
 def check_clock(behind: float) -> str:
-    """Check the local clock against the latest block, because peers reject records with skewed timestamps."""
+    """Raise HydraError if the local clock and the latest block's timestamp are more than two minutes apart.
+
+    Peers reject records whose timestamps are far off. `behind` is the local time minus the block's time, in seconds.
+    """
     if abs(behind) > MAX_CLOCK_SKEW:
         raise HydraError(
             f"the latest block is {abs(behind):.0f} s {'old' if behind > 0 else 'ahead of the local clock'}",
@@ -244,7 +263,13 @@ def check_clock(behind: float) -> str:
 
 
 async def check_network(listen: str, bootstrap: list[str], membership: Membership | None = None) -> list[Finding]:
-    """Check that the listen port is available, then check connectivity."""
+    """Start a temporary peer, and check that its port is free, and that it and others reach each other.
+
+    Args:
+        listen: The "HOST:PORT" to listen on, or "" for the default.
+        bootstrap: The addresses of the peers to contact first.
+        membership: The credentials with which the peer is admitted to a hosted network.
+    """
     try:
         start = [PeerAddress.parse(text) for text in bootstrap]
         host, port = parse_listen(listen or default_listen_address(address.host for address in start))

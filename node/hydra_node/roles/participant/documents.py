@@ -1,4 +1,7 @@
-"""Fetch a job's spec or a campaign's policy from peers."""
+"""Fetch from peers the document that defines a training job (its spec) or a campaign (its policy).
+
+The chain holds only the document's hash and CID, so the document may be unavailable while its sponsor is offline.
+"""
 
 import asyncio
 
@@ -14,7 +17,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.jobs.job_files import load_spec
 
 FETCH_TIMEOUT = 8.0
-"""Timeout for fetching a document that the caller can do without."""
+"""The seconds to wait for a document that is only needed for display."""
 
 
 async def try_fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> TrainingSpec | None:
@@ -46,6 +49,11 @@ async def fetch_title(client: ChainClient, host: Host, number: int) -> str | Non
 
 
 async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> CampaignPolicy:
-    """Fetch a campaign's policy from peers. Raises HydraError, StorageError or InvalidPolicyError."""
+    """Download the policy that says what a campaign collects, and check it against its hash on the chain.
+
+    Raises:
+        StorageError: No peer provides the policy.
+        InvalidPolicyError: The policy is invalid.
+    """
     await asyncio.to_thread(client.history.refresh)
     return await asyncio.to_thread(download_policy, host.ipfs, *policy_source(client.history, campaign), timeout=None)

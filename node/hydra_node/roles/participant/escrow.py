@@ -1,4 +1,4 @@
-"""What anybody can do with a job or campaign: read its escrow, wait for its committee, and appeal its result."""
+"""What anybody can do with an open job or campaign: wait for validators to accept it, and appeal its result."""
 
 import asyncio
 from typing import TYPE_CHECKING
@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 def appeal_round(session: Session, number: int, round_number: int) -> None:
-    """Appeal the result of a job's round, once the wallet has the fee and the user has agreed."""
+    """Pay the fee for having all validators repeat a vote on a job's or campaign's result, once the user has agreed.
+
+    `round_number` names the vote. The fee is lost if the result stands.
+    """
     client = session.signer
     fee = client.settlements.appeal_fee(number)
     require_tokens(client, fee)
@@ -28,7 +31,11 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
 
 
 async def recovery_for(client: ChainClient, host: "Host", job_id: int, report: Listener) -> Recovery:
-    """Return the `Recovery` of a command that waits for a job. If that has ended already, a person waits instead."""
+    """Return the retry policy with which a long-running command follows job `job_id` through outages.
+
+    While the job runs, the command waits for missing peers indefinitely. If the job has already ended, a person is
+    waiting for its result, so missing peers are an error. No retry happens after the host has restored a backup.
+    """
     job = await Recovery(host.directory, report).run(lambda: asyncio.to_thread(client.escrow.job, job_id))
     rollbacks = client.history.rollbacks
 
@@ -42,7 +49,11 @@ async def recovery_for(client: ChainClient, host: "Host", job_id: int, report: L
 
 
 async def wait_for_committee(client: ChainClient, job_id: int, report: Listener) -> None:
-    """Wait until validators have accepted a job. Raises JobEndedError with their reasons."""
+    """Wait until the validators of a new job or campaign have accepted it, and tell the user about the wait.
+
+    Raises:
+        JobEndedError: The job has ended without starting. The error has the reasons of validators that declined.
+    """
     job = await asyncio.to_thread(client.escrow.job, job_id)
     if not job.started_at and not job.ended_at:
         text = f"waiting for validators to accept, until {format_timestamp(job.form_by)} at the latest"

@@ -1,4 +1,8 @@
-"""The secret link with which a sponsor invites a contributor whose address it does not know."""
+"""The secret link with which a campaign's sponsor invites a contributor whose address it does not know.
+
+The link holds a private key, and the sponsor invites that key's address on chain. The contributor then uses the key to
+sign the invitation over to their own account.
+"""
 
 import re
 import secrets
@@ -10,12 +14,20 @@ _LINK = re.compile(r"#invite=([0-9]{1,18})-([0-9a-f]{64})\b")
 
 
 def new_invitation_link(campaign: int, gateway: str) -> str:
-    """Return a link with a new secret. Browsers do not send a fragment, so no server or proxy sees it."""
+    """Return a link to the page at the URL `gateway` that holds a new private key for an invitation to `campaign`.
+
+    The key is in the URL's fragment, which browsers do not send, so no server or proxy sees it. With an empty
+    `gateway`, the result is the fragment alone.
+    """
     return f"{gateway.partition('#')[0]}#invite={campaign}-{secrets.token_hex(32)}"
 
 
 def invitation_key(link: str, campaign: int) -> Wallet:
-    """Return the key of a link, which may be part of a message. Raises HydraError, which never quotes the link."""
+    """Extract the private key from an invitation link to `campaign`. The link may be surrounded by other text.
+
+    Raises:
+        HydraError: The link is incomplete, or for another campaign. The message never quotes the link.
+    """
     match = _LINK.search(link)
     if match is None:
         raise HydraError("the invitation is incomplete", expected="the whole link, including the part from #invite=")

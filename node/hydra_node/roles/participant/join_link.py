@@ -47,18 +47,23 @@ _Wire = tuple[
 
 
 class InvalidLinkError(HydraError):
-    """The text is not a valid join link."""
+    """A text that was given as a link to a network is incomplete, malformed, or of a kind that admits no computer."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinLink:
-    """A network's deployment and bootstrap peers."""
+    """The content of a `hydra://join/` link, with which anybody can join a network on a public chain.
+
+    Attributes:
+        deployment: The network's chain and contracts.
+        peers: The addresses of the peers that a newcomer contacts first.
+    """
 
     deployment: Deployment
     peers: tuple[str, ...]
 
     def encode(self) -> str:
-        """Return the link. Raises InvalidLinkError if the deployment has no origin."""
+        """Return the link as text. Raises InvalidLinkError if the deployment does not record how it was created."""
         origin = self.deployment.origin
         if origin is None:
             raise InvalidLinkError("the deployment file has no origin", remedy="use the file that deploying wrote")
@@ -76,7 +81,12 @@ class JoinLink:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse an untrusted link. Raises InvalidLinkError, whose message does not quote it."""
+        """Decode an untrusted `hydra://join/` link, and compute the addresses of its contracts from their parameters.
+
+        Raises:
+            InvalidLinkError: The link is incomplete or invalid. The message does not quote it.
+            OtherReleaseError: The network runs another release of Hydra.
+        """
         try:
             if len(text) > MAX_LENGTH or not text.startswith(PREFIX):
                 raise ValueError("wrong prefix or length")
@@ -97,13 +107,13 @@ class JoinLink:
 
 @dataclass(frozen=True, slots=True)
 class InvitationLink:
-    """An invitation to a hosted network.
+    """The content of the link with which a host invites computers to its network.
 
     Attributes:
-        host_key: The host's public key.
+        host_key: The host's public key, by which a member recognizes the host at any address.
         secret: Admits its holder, until the invitation is used up or revoked.
         addresses: Each address at which the host may answer; see `HostAccess`.
-        page_link: The beginning of the link, which admits only phones.
+        page_link: The beginning of the link. By itself, it only opens the host's page for phones.
     """
 
     host_key: bytes
@@ -112,13 +122,13 @@ class InvitationLink:
     page_link: str = field(default="", repr=False)
 
     def encode(self) -> str:
-        """Return the link."""
+        """Return the invitation as the text of a link, including its secret."""
         secrets = base64.urlsafe_b64encode(self.host_key + self.secret).decode()
         return f"{self.page_link}{_FOR_COMPUTERS}{'+'.join(self.addresses)}/{secrets}"
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse an untrusted link. Raises InvalidLinkError, whose message does not quote it."""
+        """Decode an untrusted invitation to a hosted network. Raises InvalidLinkError, which does not quote it."""
         if _PAGE_LINK.fullmatch(text.strip()):
             raise InvalidLinkError("this link admits only phones", remedy="ask the host for the longer one")
         match = _INVITATION.fullmatch(text.strip())
@@ -137,7 +147,7 @@ class InvitationLink:
 
 
 def parse_link(text: str) -> JoinLink | InvitationLink:
-    """Parse an untrusted link of either kind. Raises InvalidLinkError."""
+    """Decode an untrusted link to a network on a public chain or to a hosted one. Raises InvalidLinkError."""
     return JoinLink.parse(text) if text.startswith(PREFIX) else InvitationLink.parse(text)
 
 

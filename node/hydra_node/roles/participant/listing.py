@@ -1,4 +1,7 @@
-"""The lists of jobs and campaigns, which start a peer only for titles that are not cached."""
+"""List the jobs and campaigns on a chain, and check the IDs that users give.
+
+Only peers know a job's title, and starting a peer takes seconds. Titles are therefore cached on disk.
+"""
 
 import asyncio
 import time
@@ -19,18 +22,25 @@ from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.options import require_type
 
 UNAVAILABLE = "unavailable (no provider)"
+"""The text that is shown in place of a title or document that no peer provides."""
 RETRY_SECONDS = 3600
 """How long peers are not asked again for the title of an ended job that none of them had."""
 
 
 @dataclass(frozen=True)
 class JobListing:
-    """A job or campaign in a list.
+    """One row in the list of a network's training jobs and data campaigns.
 
     Attributes:
-        kind: "training" or "campaign". Both kinds share one sequence of numbers.
+        number: The ID on chain. Jobs and campaigns share one sequence.
+        kind: "training" or "campaign".
+        title: What the sponsor has called it.
         state: A word for programs, such as "active".
         phase: What is happening, as a text for people.
+        deposited_wei: The reward that the sponsor has put into escrow.
+        paid_wei: What workers and validators have been awarded so far.
+        refunded_wei: The part of the reward that has gone back to the sponsor.
+        sponsor: The sponsor's address.
     """
 
     number: int
@@ -53,7 +63,11 @@ def kind_of(client: ChainClient, number: int) -> Kind:
 
 
 def require_job(client: ChainClient, number: int, kind: Kind) -> None:
-    """Raise NoSuchJobError unless `number` is the ID of a job of this kind."""
+    """Check that `number` is the ID of a training job or campaign of this `kind`, and fetch the chain's latest events.
+
+    Raises:
+        NoSuchJobError: There is no such ID, or it is of the other kind.
+    """
     actual = kind_of(client, number)
     if actual != kind:
         raise wrong_kind(number, actual)
@@ -61,7 +75,7 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> None:
 
 
 def list_jobs(session: Session, *kinds: Kind) -> list[JobListing]:
-    """Return all jobs of these kinds, oldest first."""
+    """Return a row for each training job or campaign of these `kinds` on the session's chain, oldest first."""
     client = session.reader
     client.history.refresh()
     projection = projection_of(client.history)
@@ -89,7 +103,7 @@ def list_jobs(session: Session, *kinds: Kind) -> list[JobListing]:
 
 
 def title_file(session: Session, spec_hash: bytes) -> Path:
-    """Return where the title in a spec or policy is cached. Only peers have titles, and asking them is slow."""
+    """Return the file that caches the title of the job or campaign whose defining document has the hash `spec_hash`."""
     return private_directory(session.config.home / "titles") / spec_hash.hex()
 
 

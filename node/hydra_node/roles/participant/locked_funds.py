@@ -1,4 +1,4 @@
-"""What the contracts still hold for a wallet, and how it gets back all that is free. `hydra-node leave` uses this."""
+"""Get back a wallet's stake and pay, and explain what the contracts still hold. `hydra-node leave` uses this."""
 
 from collections.abc import Iterable
 from enum import StrEnum, auto
@@ -17,7 +17,7 @@ from hydra_node.session.session import Session
 
 
 class JobRole(StrEnum):
-    """Why a wallet has something at stake in a running job."""
+    """A role in a running job or campaign, because of which a wallet may still gain or lose tokens there."""
 
     SPONSOR = auto()
     CONTRIBUTOR = auto()
@@ -27,7 +27,7 @@ class JobRole(StrEnum):
 
 
 def roles_in_running_jobs(client: ChainClient) -> list[tuple[int, JobRole]]:
-    """Return the running jobs that may still pay the wallet or cost it something, each with its part in them."""
+    """Return a pair of job ID and role for each role that the wallet has in a job or campaign that has not ended."""
     history = client.history
     me = client.address
     history.refresh()
@@ -49,10 +49,15 @@ def roles_in_running_jobs(client: ChainClient) -> list[tuple[int, JobRole]]:
 
 
 def is_worth_unbonding(stake: Account, now: int, unbond_seconds: int) -> bool:
-    """Return whether to unbond the free stake at chain time `now`.
+    """Return whether to unstake an account's free stake now, although that delays stake that already waits.
 
-    The contract keeps one date for all that is unbonding, and each request restarts it. So a small remainder would hold
-    up a large amount that is almost due. This weighs both delays by their amounts.
+    The contract keeps one date for all stake that waits to be withdrawn, and each request restarts it. So a small
+    remainder would hold up a large amount that is almost due. This weighs both delays by their amounts.
+
+    Args:
+        stake: The account's stake in one role.
+        now: The chain's time, in seconds.
+        unbond_seconds: The length of the waiting time.
     """
     free = stake.active - stake.allocated
     if not stake.unbonding:
@@ -63,7 +68,10 @@ def is_worth_unbonding(stake: Account, now: int, unbond_seconds: int) -> bool:
 
 
 def recover_funds(session: Session) -> list[Locked]:
-    """Claim, withdraw and unbond all that the wallet can, and return what is left. Repeating this costs nothing."""
+    """Claim the wallet's pay, unstake and withdraw all that can be, and return what is still locked.
+
+    The wallet also leaves the jobs in which it has not begun to train. Calling this again continues where it stopped.
+    """
     client = session.signer
     for job in {job for job, _ in roles_in_running_jobs(client)}:
         lifecycle.advance(client, job)  # its validators may be gone
@@ -97,6 +105,7 @@ def _recover_stake(session: Session, role: Role) -> None:
 
 
 def _describe_role(client: ChainClient, job: int, job_role: JobRole) -> Locked:
+    """Say what a running job holds of the wallet's funds because of one of its roles, and until when."""
     show = client.currency.format
     state = lifecycle.job_state(client.history, job)
     match job_role:
@@ -136,7 +145,7 @@ def _describe_stake(client: ChainClient, role: Role) -> list[Locked]:
 
 
 def _unclaimed_pay(session: Session, unreadable: Iterable[int]) -> list[Locked]:
-    """Describe the jobs that may owe the wallet pay, among those whose rewards no peer provided."""
+    """Describe the jobs that may owe the wallet pay, among those whose list of rewards no peer provided."""
     client = session.signer
     history = client.history
     me = client.address

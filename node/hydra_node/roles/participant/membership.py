@@ -1,4 +1,7 @@
-"""Become a member of a hosted network: find its host, apply with the invitation, and check what the host answers."""
+"""Talk to the host of a hosted network: find it, apply for membership with an invitation, and ask about members.
+
+The host may be hostile, so whatever it answers is validated before it is used or shown.
+"""
 
 import getpass
 import secrets
@@ -36,17 +39,22 @@ The host controls this network completely. Its credits record who gave what, and
 - send this computer jobs if you volunteer it. Only Linux can keep a job away from your files
 Other members see your IP address and all models.
 What you submit also reaches the campaign's sponsor, confirmed people, and members who train a model on it."""
+"""What a user is told about the host's powers before joining a hosted network."""
 
 
 def is_valid_name(name: str) -> bool:
-    """Return whether a member's name is made of letters, digits and a few signs, and cannot pass for an address."""
+    """Return whether a member may have this name: short, of letters, digits and a few signs, and no address."""
     has_only_words = all(unicodedata.category(each)[0] in "LMN" or each in " .-_'" for each in name)
     has_valid_ends = name[:1].isalnum() and name == name.strip() and not name.lower().startswith("0x")
     return has_only_words and has_valid_ends and len(name) <= greeting.MAX_NAME_LENGTH
 
 
 def choose_name(given: str) -> str:
-    """Return the name that was `given`, or else the user's on this machine. Raises InvalidOptionError."""
+    """Return the name under which to join a hosted network: the `given` one, or else the user's login name.
+
+    Raises:
+        InvalidOptionError: The given name is not valid.
+    """
     if given:
         if not is_valid_name(given):
             expected = f"up to {greeting.MAX_NAME_LENGTH} letters, digits, spaces, dots and hyphens"
@@ -60,11 +68,13 @@ def choose_name(given: str) -> str:
 
 
 def find_host(link: InvitationLink) -> InvitationLink:
-    """Return a link with the address in front at which its host answers. This tells the host nothing.
+    """Contact the host of an invitation, and return the invitation with the address that has worked in first place.
+
+    The connection uses a throwaway key, so the host learns neither the invitation's secret nor who is asking.
 
     Raises:
-        RpcUnavailableError: It answers at none.
-        OtherReleaseError: It runs another release.
+        RpcUnavailableError: The host answers at none of its addresses.
+        OtherReleaseError: The host runs another release of Hydra.
     """
     address, reply = _greet(HostAccess(link.host_key, secrets.token_bytes(32), link.addresses))
     if not release.is_compatible(reply.release):
@@ -73,12 +83,17 @@ def find_host(link: InvitationLink) -> InvitationLink:
 
 
 def apply_for_membership(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, ChainClient]:
-    """Become a member with funds, and return the access and a connection. For a member, it uses up nothing.
+    """Present an invitation to its host, so that `wallet` becomes a member called `name`, and receives credits.
+
+    If the wallet is a member already, this does not use the invitation up.
+
+    Returns:
+        The credentials for later connections to the host, and a read-only connection to its verified contracts.
 
     Raises:
         NotAMemberError: The host refuses the invitation.
-        InvalidDeploymentError: Its contracts are not this release's.
-        RpcUnavailableError: It does not answer.
+        InvalidDeploymentError: The host's contracts are not this release's.
+        RpcUnavailableError: The host does not answer.
     """
     secret = wallet.derive_secret(f"member/{link.host_key.hex()}")  # so that the key's file restores it
     access = HostAccess(link.host_key, secret, link.addresses)
@@ -122,7 +137,7 @@ def require_permission_to_sponsor(session: Session) -> None:
 
 
 def fetch_name(session: Session, account: str) -> str:
-    """Return what the host calls the member with this address. Raises HydraError."""
+    """Ask the host for the name of the member with the address `account`. An unknown one is "a former member"."""
     name = _fetch_standing(session, parse_address(account)).name
     return name if is_valid_name(name) else "a former member"
 
@@ -135,7 +150,7 @@ def _fetch_standing(session: Session, account: str) -> MemberStanding:
 
 
 def fetch_host_resources(session: Session) -> HostResources:
-    """Ask the host of the session's network what it can spare for a campaign. Raises HydraError."""
+    """Ask the host of the session's network how much disk space and memory it can spare for a campaign."""
     try:
         return msgspec.convert(session.reader.rpc.request(greeting.RESOURCES), HostResources)
     except msgspec.ValidationError:

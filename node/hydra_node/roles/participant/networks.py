@@ -1,4 +1,9 @@
-"""Start a network, and pass its settings to other machines."""
+"""Deploy a network's contracts, print a link to the network, and join a network from such a link.
+
+There are two kinds of network. One on a *public chain* is reached through the user's own RPC endpoint, and trusts only
+its contracts. A *hosted network* has a private chain on one person's computer, and admits members by invitation.
+Joining either saves its settings in Hydra's home, so that later commands use it.
+"""
 
 import dataclasses
 import os
@@ -32,10 +37,18 @@ from hydra_node.system import terminal
 from hydra_node.system.sandbox import confinement
 
 DEPLOY_TIMEOUT = 900.0
-"""Generous, because a public chain may spread the transactions over several blocks."""
+"""The seconds to wait for a deployment. A public chain may spread its transactions over many blocks."""
 
 
 def deploy(session: Session, out: Path, profile: str | None, changed: Mapping[str, str]) -> Deployed:
+    """Deploy Hydra's contracts to the session's chain, once the user has agreed, and write their addresses to a file.
+
+    Args:
+        session: Provides the chain's endpoint and the wallet that pays for gas.
+        out: The deployment file to create.
+        profile: The set of default parameters. None means "devnet" on a local chain, and otherwise "public".
+        changed: The parameters that differ from the profile, by name.
+    """
     if out.exists():
         raise HydraError(
             f"{out} already exists", remedy="choose another path: this file may be the only record of a deployment"
@@ -65,6 +78,11 @@ def deploy(session: Session, out: Path, profile: str | None, changed: Mapping[st
 
 
 def invite(session: Session) -> str:
+    """Return a link with which others can join the session's network on a public chain.
+
+    Raises:
+        HydraError: The network is a hosted one, to which only its host can invite, or a local devnet.
+    """
     if session.host_key is not None:
         raise HydraError("only the host can invite to this network", remedy="the host runs: hydra-node host invite")
     client = session.reader
@@ -78,6 +96,7 @@ def invite(session: Session) -> str:
 
 
 def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> NetworkJoined:
+    """Join the network of a link as `configure_network` does, and then report the wallet's funds and the next step."""
     confinement.warn_of_shortfall(session.note)
     client = configure_network(session, link, rpc, replace=replace, name=name)
     joined = _describe_funds(client, session.wallet_name, session.address)
@@ -86,7 +105,20 @@ def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = ""
 
 
 def configure_network(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> ChainClient:
-    """Verify a link's network, save its settings, create a key for it if there is none, and return a connection."""
+    """Verify the network that a link names, ask the user, and save its settings so that later commands use it.
+
+    A wallet or key is created if there is none. On a hosted network, the wallet also becomes a member.
+
+    Args:
+        session: The session, which is switched to the new network.
+        link: A link to a network on a public chain, or a host's invitation.
+        rpc: The user's own endpoint for a public chain. It must be empty for a hosted network.
+        replace: Whether to overwrite the settings of another network.
+        name: What a host should call the new member. Default: the user's login name.
+
+    Returns:
+        A read-only connection to the network's contracts.
+    """
     offered = parse_link(link)
     check_name(session.wallet_name)
     if isinstance(offered, InvitationLink):
@@ -147,12 +179,16 @@ def _configure_hosted(session: Session, offered: InvitationLink, name: str, *, r
 
 
 def check_can_join_host(session: Session, *, replace: bool) -> None:
-    """Raise HydraError if a hosted network's settings would have no effect, or displace others without `replace`."""
+    """Raise HydraError if joining a hosted network would conflict with the user's present settings.
+
+    That is so if an environment variable would override the new settings or, unless `replace` is set, if this home
+    already uses another network.
+    """
     _check_settings(session, dict.fromkeys(("rpc", "deployment", "bootstrap")), replace=replace)
 
 
 def enter_hosted(session: Session, offered: InvitationLink, name: str) -> ChainClient:
-    """Become a member of a hosted network without asking, save its settings, and return a connection."""
+    """Accept a host's invitation under `name` without asking the user, save the settings, and connect."""
     key = session.member_keys(offered.host_key).create(session.wallet_name)
     session.report(Busy("waiting for the host to admit you"))
     access, client = membership.apply_for_membership(offered, key, name)
@@ -205,7 +241,7 @@ def _describe_funds(client: ChainClient, wallet: str, address: str) -> NetworkJo
 
 
 def _check_settings(session: Session, wanted: Mapping[str, str | None], *, replace: bool) -> None:
-    """Raise HydraError if the settings would have no effect, or displace others without `replace`."""
+    """Raise HydraError if a variable would override the `wanted` settings or, without `replace`, others exist."""
     home = session.config.home
     saved = settings.saved(home)
     for name, value in wanted.items():

@@ -1,4 +1,7 @@
-"""The state of a training job, as `hydra-node job show` prints it."""
+"""Collect the current state of one training job or campaign from the chain and from peers, for `hydra-node job show`.
+
+Fields that end in `_wei` are amounts in the token's smallest unit, and those that end in `_at` are Unix times.
+"""
 
 import asyncio
 from dataclasses import dataclass
@@ -41,15 +44,20 @@ from hydra_node.session.session import Session
 
 @dataclass(frozen=True, kw_only=True)
 class EscrowStatus:
-    """The state of a job's or campaign's reward.
+    """What the statuses of a training job and of a campaign share: the reward, deadlines and validators.
 
     Attributes:
-        state: "forming", "active", "settled" or "refunded".
+        number: The ID on chain.
+        state: "forming" (until validators have accepted), "active", "settled" or "refunded".
         phase: What is happening, as a text for people.
+        deposited_wei: The reward that the sponsor has put into escrow, including `validator_fee_wei`.
         paid_wei: What workers and validators have been awarded so far.
+        window_seconds: The voting window, which is the time allowed for each phase of the validators' vote.
         refundable_at: The time by which the job ends at the latest, or None once it has ended.
         retained_until_at: Until when validators keep the job's result.
+        committee: The addresses of the validators that check the job.
         declined: The reasons of the validators that have declined the job, if any have.
+        spec_hash: The hash of the document that defines the job, in hexadecimal.
     """
 
     number: int
@@ -72,7 +80,7 @@ class EscrowStatus:
 
 
 def escrow_fields(client: ChainClient, number: int) -> dict[str, Any]:
-    """Return the fields of an `EscrowStatus`."""
+    """Read the state of a job's or campaign's reward from the chain, as the arguments of `EscrowStatus`."""
     client.history.refresh()
     job = client.escrow.job(number)
     ledger = client.escrow.ledger(number)
@@ -99,18 +107,26 @@ def escrow_fields(client: ChainClient, number: int) -> dict[str, Any]:
 
 @dataclass(frozen=True, kw_only=True)
 class JobStatus(EscrowStatus):
-    """A training job's escrow, terms, progress and trainers. Steps are counted as on chain: one for each all-reduce.
+    """The current state of a training job: its reward, terms, progress and trainers. Get one from `Job.status`.
 
     Attributes:
-        launch: How often the committee has started the training.
-        roster: The wallets that the current launch takes in.
-        named_trainers: The only wallets that may join a closed job, or None if the job is open.
-        trainers: The wallets that have or had a seat.
-        seats: The most trainers that work at one time.
-        seated: The wallets that have a seat.
-        waiting: The wallets that wait for a seat. They need not be online.
+        rate_per_sample_wei: What a trainer earns for each sample.
+        min_stake_wei: The stake that a trainer needs in order to join.
+        steps: The planned number of training steps.
+        certified_steps: How many steps validators have signed so far.
+        certified_state: The digest of the training state after those steps, if there is one.
+        launch: How often validators have started or restarted the training.
+        roster: The wallets with which the training was last started.
+        expelled: The wallets that validators have excluded from the job.
+        accusations: The number and the outcome of each claim on chain that a step is false.
+        settled_rounds: How many of the validators' votes on the pay have become final.
+        named_trainers: The only wallets that may join, or None if the sponsor has named none.
+        trainers: The wallets that train or have trained.
+        seats: The most trainers that can work at one time.
+        seated: The wallets that now hold one of those places.
+        waiting: The wallets that wait for a place. They need not be online.
         spec: What is trained and how, or None if no peer provides it.
-        pay: Each trainer's `account` and `samples` in the latest final round, with an `explanation`.
+        pay: Each trainer's `account` and `samples` in the latest final vote, with an `explanation`.
         audits: A text on how much a host's validator replays or has replayed. None if the audit rate decides that.
     """
 
@@ -190,17 +206,22 @@ def job_status(session: Session, number: int) -> JobStatus:
 
 @dataclass(frozen=True, kw_only=True)
 class CampaignStatus(EscrowStatus):
-    """A campaign's escrow, deadlines and submissions.
+    """The current state of a data campaign: its reward, deadlines and submissions. Get one from `Campaign.status`.
 
     Attributes:
+        commit_until_at: The Unix time until which the campaign accepts submissions.
         pay_expected_at: The Unix time by which the campaign should pay unless somebody appeals.
-        submission_fee_wei: The least that a stranger's submission costs, besides its bond.
+        bond_wei: The refundable deposit for a submission.
+        submission_fee_wei: The least that an uninvited contributor pays for a submission, besides the deposit.
+        submissions: How many submissions have been announced on chain, out of at most `max_submissions`.
+        revealed: How many of those have also disclosed their data.
         items_wanted: How many ordinary items the reward pays for.
-        items_submitted: The items that contributors have committed to, out of at most `max_total_items`.
-        items_free: How many items the budget can still guarantee to strangers or to new invitations.
+        items_submitted: The items in the announced submissions, out of at most `max_total_items`.
+        items_free: For how many further items the reward suffices, from uninvited contributors or new invitations.
         invitations: The invitations that are not revoked.
         policy: What the campaign asks for, or None if no peer provides that.
-        coverage: The items of each class and wanted group: in the reference and, once scored, submitted and accepted.
+        coverage: The number of items in each class and wanted group: among the sponsor's examples and, once the
+            campaign is scored, among the submitted and the accepted items.
     """
 
     commit_until_at: int
@@ -221,7 +242,7 @@ class CampaignStatus(EscrowStatus):
 
 
 def campaign_status(session: Session, number: int) -> CampaignStatus:
-    """Return a campaign's current state. What no peer provides is left out."""
+    """Read a campaign's state from the chain, and its policy and scores from peers. What no peer has is left out."""
     client = session.reader
     escrow = escrow_fields(client, number)
     terms = client.submissions.terms(number)

@@ -1,6 +1,7 @@
-"""Leave out of a dataset what its contributors have withdrawn since it was made. These functions block.
+"""Remove from a dataset the rows that their contributors have withdrawn since it was made. These functions block.
 
-A CID names fixed rows, so whatever reads a dataset for a new purpose first asks here which CID to read instead.
+A CID names fixed rows, so a withdrawal cannot change a dataset. Instead, whatever reads a dataset for a new purpose
+first calls `apply_withdrawals`, and reads the copy whose CID that returns.
 """
 
 from collections.abc import Collection
@@ -23,14 +24,14 @@ from hydra_node.system.terminal import pluralize
 
 
 class CurrentDataset(NamedTuple):
-    """A dataset without its withdrawn rows.
+    """The version of a dataset that lacks the rows which contributors have withdrawn. See `apply_withdrawals`.
 
     Attributes:
         cid: The dataset to read.
-        identity: A name for the sponsor's choice of data, which no withdrawal changes. It is what makes two requests
-            equal. With the CID, a contributor could make a sponsor who repeats a request escrow a second reward.
-        origins: The submissions that it holds.
-        is_checked: Whether the chain of each of those could be asked.
+        identity: A name for the sponsor's choice of data, which no withdrawal changes. It decides whether two requests
+            are equal. If the CID did, a contributor could make a sponsor who repeats a request pay a second reward.
+        origins: The submissions whose rows the dataset still holds.
+        is_checked: False if some rows come from a chain that could not be asked, and so may have been withdrawn.
     """
 
     cid: str
@@ -40,12 +41,12 @@ class CurrentDataset(NamedTuple):
 
 
 def network_name(client: ChainClient) -> str:
-    """Return a name of the client's deployment that is the same on every machine, and can name a file."""
+    """Return a text that identifies the client's chain and contracts on any machine, and can name a file."""
     return f"{chain_name(client.rpc)}-{client.escrow.address}"
 
 
 def find_withdrawn(client: ChainClient, lineage: Lineage, report: Listener) -> set[RowOrigin]:
-    """Return the submissions in a lineage that are revoked on this chain, and say that they are left out."""
+    """Return the submissions in a dataset's `lineage` that were withdrawn on this chain, and report their number."""
     network = network_name(client)
     client.history.refresh()
     revoked = {event.submission_id for event in client.history.find(Revoked)}
@@ -61,12 +62,12 @@ def find_withdrawn(client: ChainClient, lineage: Lineage, report: Listener) -> s
 
 
 def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, report: Listener) -> CurrentDataset:
-    """Store a copy of a dataset without its withdrawn rows, if it has any.
+    """Return the dataset `cid` or, if contributors have withdrawn rows of it, a stored copy without those.
 
     Args:
         ipfs: Provides the dataset, and pins the copy.
         cid: A campaign's dataset, or any other.
-        client: The chain, or None if there is none to ask.
+        client: The chain that records withdrawals, or None if there is none to ask.
         report: Receives what was left out, and a warning for rows that could not be checked.
 
     Raises:
@@ -90,7 +91,11 @@ def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, re
 
 
 def manifest_without(ipfs: IpfsClient, manifest: Manifest, withdrawn: Collection[RowOrigin]) -> Manifest:
-    """Return a campaign's manifest without these submissions, which its reference may hold too."""
+    """Return a copy of a campaign dataset's manifest that lists no rows of the `withdrawn` submissions.
+
+    The sponsor's examples may come from an earlier campaign, and so have withdrawn rows too. The remaining examples are
+    then stored anew in `ipfs`.
+    """
     entries = tuple(entry for entry in manifest.entries if manifest.origin_of(entry) not in withdrawn)
     reference = manifest.reference
     if reference and reference.lineage.origins.intersection(withdrawn):

@@ -1,4 +1,4 @@
-"""Warns a sponsor, before it pays, of a job or campaign that nobody is there to serve.
+"""Warn a sponsor, before it pays, if the network seems to lack the validators or trainers for a job or campaign.
 
 The chain shows who has staked, but not who is online, and a trainer may stake only when it joins. So a shortage is a
 warning and never an error, and the absence of a warning promises nothing. A host knows more: its members tell it
@@ -22,9 +22,13 @@ from hydra_node.system.terminal import pluralize
 
 @dataclass(frozen=True, slots=True)
 class TrainerDemand:
-    """A job needs this many `trainers` with `stake` wei each. If it has `named` any addresses, only those count.
+    """The trainers that a job needs in order to start.
 
-    If it `takes_tabs`, the browser tabs that people lend to a host's page can be one of its trainers.
+    Attributes:
+        trainers: The fewest trainers with which the job starts.
+        stake: The stake that each of them needs, in wei.
+        named: The addresses of the only trainers that may join. If it is empty, anybody may.
+        takes_tabs: Whether the browser tabs that people lend to a host's page can be one of the trainers.
     """
 
     trainers: int
@@ -39,12 +43,12 @@ NO_TRAINERS = TrainerDemand(trainers=0, stake=0)
 
 @dataclass(frozen=True, slots=True)
 class WorkerSupply:
-    """Who could serve a job.
+    """The validators and trainers that a network could give to a job, judged by their stakes.
 
     Attributes:
-        validators: Addresses that can be drawn for its committee.
-        trainers: Addresses with the job's stake. Stake in other jobs counts, because it is released when they end.
-        stopped: Addresses of the workers of this machine's devnet that are not running.
+        validators: The addresses that can be drawn to check the job.
+        trainers: The addresses with enough stake. Stake in other jobs counts, because it is released when they end.
+        stopped: The addresses of the workers of this machine's devnet that are not running.
         devnet_trainers: How many trainers this machine's devnet is set to run, or None on any other network.
     """
 
@@ -55,7 +59,10 @@ class WorkerSupply:
 
 
 def describe_shortages(demand: TrainerDemand, supply: WorkerSupply, currency: Currency) -> list[str]:
-    """Return a line with a remedy for each reason why a job or campaign may never start."""
+    """Compare the workers that a job needs with those that the network has, and return a line for each shortage.
+
+    Each line ends with a remedy. The list is empty if nothing is missing.
+    """
     is_own_devnet = supply.devnet_trainers is not None
     can_devnet_train = not demand.named and demand.stake <= workers.STAKE and demand.trainers <= workers.MAX_TRAINERS
     # One command serves every shortage, and stops none of the trainers that the devnet already has.
@@ -84,7 +91,10 @@ def describe_shortages(demand: TrainerDemand, supply: WorkerSupply, currency: Cu
 
 
 def warn_if_unserved(session: Session, offer: Offer, demand: TrainerDemand) -> None:
-    """Report one notice with any shortages, their remedies and what the sponsor could lose. It needs no wallet."""
+    """Warn the sponsor if too few validators or trainers are there to start a job or campaign. This needs no wallet.
+
+    The warning says how to get more of them, and which fees of the `offer` would be lost if the work never starts.
+    """
     if session.host_key is not None:
         _warn_of_absent_computers(session, demand)
         return

@@ -1,4 +1,4 @@
-"""What a sponsor does alike for jobs and campaigns once the reward is in escrow: serve, cancel and get a refund."""
+"""What a sponsor does with an open job or campaign: hand over its inputs, cancel it, and get the refund."""
 
 import asyncio
 from contextlib import AbstractContextManager
@@ -21,13 +21,17 @@ from hydra_node.session.session import Session
 
 
 def hint_at_resuming(client: ChainClient, number: int, report: Listener) -> AbstractContextManager[None]:
-    """Report the command that resumes a job or campaign, if the enclosed part of a coroutine is canceled."""
+    """Return a context manager that, if its block is interrupted, tells the user how to resume job `number`."""
     command = client.command(f"job wait {number}")
     return if_interrupted(report, Notice(f"resume with: {command}", Topic.INTERRUPTED, job=number))
 
 
 async def serve_inputs(session: Session, number: int, report: Listener, *, wait: bool) -> None:
-    """Return once validators hold the inputs. Unless the caller will `wait` for the end, start a background node."""
+    """Keep the sponsor's node serving a new job's model and data, or a campaign's examples, until validators hold them.
+
+    Unless the caller will `wait` for the job's end, a background node is started to take over. It takes over at once if
+    the network has no validator yet.
+    """
     client = session.signer
     if not wait:
         if await asyncio.to_thread(validator_stake, client):
@@ -42,7 +46,11 @@ async def serve_inputs(session: Session, number: int, report: Listener, *, wait:
 
 
 async def wait_for_replication(client: ChainClient, job: int, report: Listener) -> None:
-    """Wait until validators have accepted a job and hold its inputs. Raises JobEndedError with reasons."""
+    """Wait until validators have accepted a job or campaign and copied its inputs, and say what comes next.
+
+    Raises:
+        JobEndedError: The job has ended without starting. The error has the validators' reasons.
+    """
     await wait_for_committee(client, job, report)
     state = lifecycle.job_state(client.history, job)
     if state.ended_at:
@@ -109,7 +117,10 @@ def cancel(session: Session, number: int) -> None:
 
 
 def describe_cancellation(client: ChainClient, job: Job, number: int, what_happened: str) -> Notice:
-    """Return the event that says until when a canceled job or campaign pays, and when it refunds."""
+    """Return the event that says until when a canceled job still pays for work, and when the rest is refunded.
+
+    The message begins with `what_happened`, such as "canceled".
+    """
     earliest = format_timestamp(job.work_end + job.appeal_seconds)
     text = f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid" + client.about_money(
         ", and then the rest is refunded: "
@@ -119,7 +130,11 @@ def describe_cancellation(client: ChainClient, job: Job, number: int, what_happe
 
 
 def collect_refund(client: ChainClient, number: int) -> TokensMoved:
-    """Pay out what an ended job or campaign owes its sponsor, and return the event to report. Blocking."""
+    """Transfer the unspent reward of an ended job or campaign to its sponsor, and return the event to report. Blocking.
+
+    Raises:
+        HydraError: The job has not ended.
+    """
     lifecycle.advance(client, number)
     job = client.escrow.job(number)
     name = display_name(job.kind, number)

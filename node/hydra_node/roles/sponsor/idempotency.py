@@ -16,16 +16,16 @@ from hydra_node.system.options import options_of
 
 
 def request_key(request: Any, currency: Currency, *inputs: str, **replaced: object) -> str:
-    """Return the idempotency key of a request that escrows a reward, so that repeating it escrows nothing more.
+    """Hash a request for a job or campaign into a key, by which a repeated request avoids paying twice.
 
     The transaction cannot serve as its own key, because the machine's measured speed enters the terms. The key is
     therefore a digest of what the user asked for.
 
     Args:
         request: An instance of `Options`. Fields at their default are omitted, so that new options change no key.
-        currency: The currency of the request's amounts, which count by their value.
-        *inputs: The fields that may hold paths, which then count by their contents.
-        **replaced: What stands in for fields that JSON cannot hold.
+        currency: The currency of the request's amounts, which count by their value and not by their spelling.
+        *inputs: The names of the fields that may hold paths, which then count by their files' contents.
+        **replaced: Values to use in place of some fields, such as those that JSON cannot hold.
     """
     chosen = _chosen(request, currency, replaced)
     for name in chosen.keys() & inputs:
@@ -35,6 +35,7 @@ def request_key(request: Any, currency: Currency, *inputs: str, **replaced: obje
 
 
 def _chosen(options: Any, currency: Currency, replaced: Mapping[str, object]) -> dict[str, Any]:
+    """Return the fields of an `Options` instance that differ from their defaults, in a canonical form."""
     chosen = {}
     for each in options_of(type(options)).values():
         value = replaced.get(each.name, getattr(options, each.name))
@@ -73,7 +74,10 @@ def _contents(source: str | Path) -> dict[str, str]:
 
 
 def resume_opening(session: Session, key: str) -> int | None:
-    """Report and return the job that an equal request has opened, if any."""
+    """Return the ID of the job or campaign that an earlier request with this idempotency `key` has opened, or None.
+
+    If there is one, the user is told that nothing more is paid.
+    """
     client = session.signer
     number = actions.resume_opening(client, key)
     if number is None:

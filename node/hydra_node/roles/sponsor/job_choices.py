@@ -24,7 +24,7 @@ MAX_EXTRA_PASSES = 2
 
 
 class JobChoice(NamedTuple):
-    """One way to run a planned job.
+    """A model and a length of training that the organizer's page offers for a planned job, with the time that it takes.
 
     Attributes:
         model: The value for `JobRequest.model`.

@@ -1,4 +1,7 @@
-"""The sponsor's path from a reference set, or a file of sentences, to an open campaign."""
+"""Open a data campaign: read the sponsor's examples and prompts, choose the terms, and escrow the reward.
+
+`open_campaign` tells the whole story.
+"""
 
 import asyncio
 import math
@@ -64,13 +67,23 @@ from hydra_node.system.options import require_type
 MIN_DEFAULT_ITEMS = 100
 DEFAULT_SECONDS = 3600
 COPIES = 4
-"""The page, the validator and a sponsor on the host's machine each store every item, and the validator its features."""
+"""How often a host's disk holds each item: for the page, the validator and the sponsor, and once more as its features.
+"""
 _ITEMS_PER_CREDIT = 4
 _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 
 
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
-    """Open a campaign unless an equal request has, `follow` it, and return its number."""
+    """Open a data campaign on chain, once the sponsor has agreed to its terms, and return its ID.
+
+    If an equal request has opened a campaign before, that one is resumed, and nothing more is paid.
+
+    Args:
+        session: The sponsor's wallet, chain connection and event callbacks.
+        request: What to collect, and the reward.
+        wait: Whether to stay until the campaign has ended and its dataset is built. Otherwise this returns once
+            validators hold the sponsor's examples, and a background node does the rest.
+    """
     require_type("request", request, CampaignRequest)
 
     # 1. Read the reference set and the prompts, and find mistakes in the request before a password is asked for.
@@ -166,11 +179,18 @@ def _estimate_items(
 def plan_for_host(
     host: HostResources, request: CampaignRequest, empty: Capacity, wanted: int, item_bytes: float
 ) -> Capacity:
-    """Return the result of `plan_capacity` on a host's machine, for `wanted` items of `item_bytes` on average.
+    """Choose a campaign's limits on items and submissions so that the host of a hosted network can hold the campaign.
 
     The host's validator declines a campaign unless its disk could hold the most items that the campaign admits, at
     their usual size. Fewer items really arrive, but they are stored several times on that same disk. The validator's
     reservation occupies no space, so the larger of the two amounts decides, and not their sum.
+
+    Args:
+        host: The disk space and memory that the host can spare.
+        request: What the sponsor asks for.
+        empty: The campaign's columns, examples and models, with only the limits that the sponsor has set.
+        wanted: The number of items to pay for.
+        item_bytes: The expected size of an item.
 
     Raises:
         JobTooLargeError: The host cannot hold the campaign. The remedy says how many items or hours fit.
@@ -199,7 +219,7 @@ def plan_for_host(
 
 
 def _read_reference(session: Session, request: CampaignRequest, source: str) -> tuple[RowView, Sequence[Item], Lineage]:
-    """Return the columns, the items and the lineage of the reference. Without a reference, the items are speech."""
+    """Return the columns, the items and the lineage of the sponsor's examples. Without any, assume speech."""
     if not request.reference:
         return SPEECH_VIEW, (), Lineage()
     with datasets.open_source(session, source, request.columns) as table:
@@ -212,7 +232,10 @@ def _read_reference(session: Session, request: CampaignRequest, source: str) -> 
 
 
 def add_model(ipfs: IpfsClient, name: str, files: Mapping[str, Path]) -> PinnedModel:
-    """Add and pin the files of a pretrained model. Blocking."""
+    """Add the `files` of a pretrained model to IPFS, and return the entry by which a campaign's policy names them.
+
+    Validators use such models to score submissions. Blocking.
+    """
     cids = {file: str(ipfs.add(path.resolve())) for file, path in files.items()}
     return PinnedModel(name=name, files=cids, size=sum(path.stat().st_size for path in files.values()))
 
@@ -226,7 +249,9 @@ def escrow_reward(
     *,
     key: str | None,
 ) -> int:
-    """Open a campaign on chain and return its number. The same idempotency `key` returns the same campaign. Blocking.
+    """Publish a campaign's policy, lock its reward in the escrow contract, and return the new campaign's ID. Blocking.
+
+    The same idempotency `key` returns the same campaign.
 
     Raises:
         InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
@@ -239,17 +264,22 @@ def escrow_reward(
 def quote_campaign(
     client: ChainClient, request: CampaignRequest, capacity: Capacity, wanted: int, *, is_invited_only: bool
 ) -> tuple[Offer, CampaignTerms]:
-    """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
+    """Work out a campaign's reward, fees, deadlines and price per item, with defaults for what the request leaves open.
+
+    No funds are moved.
 
     Args:
         client: The sponsor's connection to the chain.
         request: What the sponsor asks for.
-        capacity: The result of `plan_capacity`.
+        capacity: The limits on items and submissions, from `plan_capacity`.
         wanted: The number of items to pay for.
-        is_invited_only: Whether strangers are refused.
+        is_invited_only: Whether uninvited contributors are refused.
+
+    Returns:
+        The terms that every job has, and those that are particular to a campaign.
 
     Raises:
-        HydraError: The contracts or the validators would refuse them.
+        HydraError: The wallet cannot pay, or the contracts or the validators would refuse the terms.
     """
     parse = client.currency.parse
     if request.reward == "" and client.rpc.host_key is None:
@@ -280,9 +310,18 @@ def quote_campaign(
 
 
 def needs_invitations(request: CampaignRequest, empty: Capacity, prompt_count: int, examples: Sequence[Item]) -> bool:
-    """Return whether a campaign refuses strangers. Raises InvalidPolicyError if it has too few prompts for them.
+    """Decide whether a new campaign accepts only invited contributors.
 
-    By default, strangers are admitted only where validators can tell their work from junk and from copies.
+    Unless the request says, anybody is admitted only if validators can tell good items from junk and from copies.
+
+    Args:
+        request: What the sponsor asks for.
+        empty: Provides the campaign's columns, and the sizes of its scoring models.
+        prompt_count: The number of posted prompts.
+        examples: The sponsor's reference set.
+
+    Raises:
+        InvalidPolicyError: The request admits anybody, but has fewer prompts than an uninvited submission needs.
     """
     if request.invited_only is None:
         is_unchecked = reference.has_unchecked_transcripts(empty.view, examples, has_encoder=bool(empty.model_bytes))
@@ -305,7 +344,7 @@ def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence
 
 
 def seconds_until_pay(client: ChainClient, offer: Offer) -> int:
-    """Return how long after its close a full campaign with these terms is expected to pay."""
+    """Estimate the seconds between the close of a full campaign with these terms and the moment at which it pays."""
     limits = client.escrow.limits()
     appeal_seconds = limits.appeal_seconds + limits.appeal_windows * offer.window
     return settling_seconds(offer.window, appeal_seconds, finality_seconds(client))

@@ -1,4 +1,4 @@
-"""What a name for data stands for. Every command and method resolves `campaign:N` here."""
+"""Resolve the ways in which users name data: a path, a dataset's CID, `campaign:N`, or a handle of the Python API."""
 
 import re
 from os import PathLike
@@ -17,19 +17,20 @@ from hydra_node.session.session import Session
 
 @runtime_checkable
 class DataHandle(Protocol):
-    """A `Campaign` or a `Dataset` of the Python API."""
+    """An object of the Python API that can be passed wherever data is named: a `Campaign` or a `Dataset`."""
 
-    def as_source(self) -> str: ...
+    def as_source(self) -> str:
+        """Return the name by which the command line knows this data, such as "campaign:1" or a CID."""
 
 
 Source = str | Path | DataHandle
-"""A file or folder, a CID, "campaign:N" or a handle."""
+"""Anything that names data: a file or folder, a dataset's CID, "campaign:N", or a `Campaign` or `Dataset` handle."""
 
 _CAMPAIGN = "campaign:"
 
 
 def check_source(option: str, source: object) -> None:
-    """Raise InvalidOptionError unless the value of an option is a `Source`."""
+    """Raise InvalidOptionError unless `source`, the value of `option`, is a string, a path or a data handle."""
     if not isinstance(source, str | PathLike | DataHandle):
         raise InvalidOptionError(
             f"{option} is of type {type(source).__name__}",
@@ -39,22 +40,25 @@ def check_source(option: str, source: object) -> None:
 
 
 def as_list(data: object) -> list[Any]:
-    """Return one source, or a list or tuple of them, as a list."""
+    """Return a list or tuple of data sources as a list, and wrap a single source in one."""
     return list(data) if isinstance(data, list | tuple) else [data]
 
 
 def look_up_all(session: Session, data: object) -> dict[str, str]:
-    """`look_up` one source or a list of them. The keys are the names that messages use."""
+    """Turn one or several data sources into paths or CIDs, and return them by the names that the user gave."""
     return {_name_of(source): look_up(session, source) for source in as_list(data)}
 
 
 def resolve(session: Session, source: Source) -> str:
-    """`look_up` a source whose rows will be read. A dataset loses those that have been withdrawn."""
+    """Turn a data source into the path or CID to read. For a dataset, that is a version without any withdrawn rows."""
     return resolve_with_identity(session, source)[0]
 
 
 def resolve_with_identity(session: Session, source: Source) -> tuple[str, str]:
-    """`resolve` a source, and also return what stands for it in a request's key. See `CurrentDataset.identity`."""
+    """Return the path or CID to read, as `resolve` does, and a second name for the data that no withdrawal changes.
+
+    The second name enters a request's idempotency key. See `CurrentDataset.identity`.
+    """
     found = look_up(session, source)
     cid = dataset_cid(found)
     if cid is None:
@@ -64,7 +68,7 @@ def resolve_with_identity(session: Session, source: Source) -> tuple[str, str]:
 
 
 def look_up(session: Session, source: Source) -> str:
-    """Return a source in the form that the readers take. Only a campaign needs a chain and a wallet.
+    """Turn a data source into a path or a CID that can be read. Only a campaign needs a chain and a wallet.
 
     A campaign becomes the CID of its reviewed dataset. An open one gives what has come so far. For one that has closed,
     this waits for the final scores.

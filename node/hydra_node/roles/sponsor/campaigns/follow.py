@@ -39,7 +39,7 @@ from hydra_node.system.terminal import pluralize
 
 
 class CampaignFailedError(HydraError):
-    """A campaign has no accepted items to make a dataset of."""
+    """A campaign has no dataset, because no item was accepted and kept, or because it ended without a result."""
 
 
 class _Received(NamedTuple):
@@ -57,15 +57,17 @@ class _Received(NamedTuple):
 
 
 async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
-    """Start the sponsor's node and `follow` a campaign that is already open."""
+    """Start the sponsor's node, and call `follow` to wait for an open campaign's end and get its dataset's CID."""
     async with WalletNode(session).shared(session.signer) as host:
         return await follow(session, host, report, number, wait=wait)
 
 
 async def follow(session: Session, host: Host, report: Listener, number: int, *, wait: bool) -> Cid | None:
-    """Serve a campaign's reference set until it has ended. Then store its dataset, and return the CID.
+    """Serve a campaign's examples to validators, wait for its end, store its dataset, and collect the refund.
 
-    Without `wait`, return None once validators hold the reference set, and leave the rest to a background node.
+    Returns:
+        The dataset's CID. Without `wait`, this instead returns None as soon as validators hold the examples, and leaves
+        the rest to a background node.
     """
     client = session.signer
     await require_reader(host, client, number)
@@ -80,20 +82,24 @@ async def follow(session: Session, host: Host, report: Listener, number: int, *,
 
 
 async def snapshot(session: Session, report: Listener, number: int) -> Cid:
-    """Start a peer, and store the dataset of what a validator has accepted so far. It is like `build_dataset`."""
+    """Store a dataset of the items that an open campaign has accepted so far and its review keeps; return its CID."""
     client = session.signer
     async with WalletNode(session).guest(client) as host:
         return await _build(client, host, number, session.config, report)
 
 
 async def keep_review_current(client: ChainClient, host: Host, campaign: int, config: Config) -> None:
-    """Add new submissions, checks and votes to a sponsor's review, until the campaign has ended."""
+    """Keep downloading a campaign's new submissions and votes into its sponsor's review, until it ends."""
     update = partial(_receive, client, host, campaign, config, lambda _event: None)  # commands report all of it again
     await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(client.history, campaign).ended_at)
 
 
 def review(session: Session, number: int) -> Review:
-    """Fetch and check what a campaign has received, for its sponsor. See `Campaign.review`."""
+    """Download and screen what a campaign has received so far, and return its sponsor's `Review` of that.
+
+    Raises:
+        HydraError: The wallet is not the campaign's sponsor, or the data is unavailable.
+    """
     client = session.signer
     job = client.escrow.job(number)
     if job.sponsor != client.address:
@@ -111,9 +117,12 @@ def review(session: Session, number: int) -> Review:
 
 
 async def build_dataset(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
-    """Wait for a campaign's end, store the reference and the items that its review keeps, and return the dataset's CID.
+    """Wait for a campaign's end, store a dataset of its examples and kept items, and return the CID.
 
-    Raises the errors of `_receive`, and CampaignFailedError if nothing is accepted, or the review keeps nothing.
+    Raises:
+        CampaignFailedError: Nothing was accepted, or the review keeps nothing.
+        ResultUnavailableError: No peer provided the scores or a submission. Calling again resumes the download.
+        HydraError: The model that finds hate speech is unavailable.
     """
     report(Busy(f"waiting for campaign {campaign} to close and to be scored"))
     await lifecycle.wait_for(client, campaign, lambda job: job.ended_at, "its end")
@@ -121,6 +130,7 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
 
 
 async def _build(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
+    """Bring a campaign's review up to date, store the dataset that it leaves, and report what was left out."""
     await asyncio.to_thread(client.history.refresh)
     policy, delivery, ledger, screened, scores = await _receive(client, host, campaign, config, report)
     # Withdrawn submissions are removed last, so that the manifest's `selection` does not depend on them.
@@ -231,6 +241,7 @@ def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedE
 
 
 def _empty_manifest(client: ChainClient, host: Host, policy: CampaignPolicy, scores: Scores | None) -> Manifest:
+    """Return the manifest of a campaign's dataset with its columns, terms and examples, but without any submission."""
     reference = None
     if policy.reference:
         payload = Cid.parse(policy.reference)

@@ -1,4 +1,7 @@
-"""Invite contributors to a campaign. These functions block."""
+"""Invite trusted contributors to a campaign, by address or by secret link. These functions block.
+
+An invitation sets aside the pay for a number of items, so that nobody else can use up that part of the budget.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -15,13 +18,20 @@ from hydra_node.session.session import Session
 
 _KEYS_PER_TRANSACTION = 100
 USUAL_GROUP = 30
-"""An invitation that is made by itself leaves enough of the budget for this many in all, as for a class."""
+"""The number of people for which a campaign is planned by default, such as a class. One invitation gets such a share.
+"""
 
 
 def invite(
     client: ChainClient, campaign: int, keys: Sequence[str], max_items: int, *, is_link: bool = False
 ) -> list[CampaignInvitation]:
-    """Invite keys in one transaction, each for `max_items` items. Raises HydraError."""
+    """Send one transaction that invites each of the addresses `keys` to submit up to `max_items` items to a campaign.
+
+    With `is_link`, the addresses belong to the keys in invitation links, and not to the contributors themselves.
+
+    Raises:
+        HydraError: The campaign's remaining budget does not cover the items.
+    """
     expire_overdue(client, campaign)
     free = free_items(client.history, campaign)
     needed = len(keys) * max_items
@@ -52,7 +62,10 @@ def _answerable(session: Session, campaign: int, share: int) -> int:
 def invite_group(
     session: Session, campaign: int, count: int, max_items: int | None, gateway: str
 ) -> list[CampaignInvitation]:
-    """Make `count` links. See `Campaign.invite_group`."""
+    """Make `count` secret invitation links to a campaign, each for one person and up to `max_items` items.
+
+    By default, the people share the remaining budget equally. The links open the page at the URL `gateway`.
+    """
     # With a second transaction, a failure could lose the secrets of links that already hold a place.
     if not 1 <= count <= _KEYS_PER_TRANSACTION:
         raise HydraError(f"cannot make {count} links at once", expected=f"1 to {_KEYS_PER_TRANSACTION}")
@@ -72,7 +85,7 @@ def invite_group(
 def invite_one(
     session: Session, campaign: int, address: str | None, max_items: int | None, gateway: str
 ) -> CampaignInvitation:
-    """Invite an address or, without one, whoever first uses a new link. See `Campaign.invite`."""
+    """Invite one contributor to a campaign: the given `address` or, without one, whoever first uses a new link."""
     if address is not None and gateway:
         raise HydraError("only a link opens a gateway", remedy="leave out the address or the gateway")
     client = session.signer

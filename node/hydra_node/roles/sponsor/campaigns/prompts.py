@@ -1,4 +1,8 @@
-"""Read a sponsor's prompts, and fit the campaign's columns to them."""
+"""Read a campaign's prompts, and widen its columns to fit them.
+
+A *prompt* is the part of a row that the sponsor supplies, such as a sentence to read or a photo to label. Contributors
+add the other columns.
+"""
 
 import dataclasses
 import math
@@ -31,7 +35,7 @@ _LEAST_ANSWER_BYTES = 1000  # if the examples are too few to show how long an an
 _SHOWN_SENTENCES = 3  # of each finding
 _RECORDING = Column("audio", "audio", shape=(MIN_RECORDING_SECONDS * audio.SAMPLE_RATE,))
 SPEECH_VIEW = RowView((_RECORDING, Column("text", "text", "completion", shape=(_LEAST_ANSWER_BYTES,))))
-"""The columns of a campaign without a reference, before they are fitted to its sentences."""
+"""The columns of a speech campaign whose sponsor gives no examples: a recording and its transcript."""
 
 
 def open_prompts(
@@ -43,7 +47,16 @@ def open_prompts(
     *,
     details: bool = False,
 ) -> Prompts:
-    """Open the value of `--prompts`, and call `read_prompts`. `options` are those of the `reference`, if any."""
+    """Read the sentences, questions or items to label that a sponsor has passed as `--prompts`.
+
+    Args:
+        session: Receives the notes, and fetches a dataset from peers.
+        source: A path or a dataset's CID. A .txt file has one prompt on each line.
+        options: The sponsor's options for reading data. If there is a `reference`, most apply only to that.
+        view: The campaign's columns.
+        reference: The sponsor's answered examples.
+        details: Whether to report every sentence that is left out or doubted.
+    """
     own = ReadOptions(image=options.image, personal_data=options.personal_data) if reference else options
     if source.lower().endswith(".txt"):
         with explain_read_errors(source):
@@ -61,16 +74,18 @@ def open_prompts(
 
 
 def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, details: bool = False) -> Prompts:
-    """Return the prompts in a table, whose columns are those that the sponsor supplies.
+    """Turn a table into a campaign's prompts: the parts of rows that the sponsor supplies and people complete.
+
+    Repeated prompts and unreadable sentences are left out, and the rest is put into a pseudorandom order.
 
     Args:
-        table: The prompts.
-        view: The columns of the reference. The result's `view` replaces it, and has room for the longest prompt.
+        table: The prompts, with some but not all of the campaign's columns.
+        view: The campaign's columns. The result's `view` replaces it, and has room for the longest prompt.
         reference: The answered examples. Sentences to read aloud need none.
         details: Whether to report every sentence that is left out or doubted.
 
     Raises:
-        HydraError: The table has none or all of the reference's columns, or is too large.
+        HydraError: The table has none or all of the campaign's columns, or is too large.
     """
     sources = _find_supplied(table, view.columns)
     if not (sources or reference):
@@ -104,7 +119,7 @@ def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, deta
 
 
 def count_recordings(prompts: Prompts, hours: float, report: Report) -> int:
-    """Return how many recordings fill the `hours`, and say how often each sentence is then read.
+    """Estimate how many recordings of the sentences fill `hours`, and warn if the sentences are too few.
 
     Raises:
         InvalidDataError: The prompts are not sentences to read aloud.
@@ -146,7 +161,7 @@ def _screen(table: Table, places: Sequence[str], sentences: Sequence[str], *, de
 
 
 def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
-    """Return the table's name for each column that it supplies. One that is left empty for the answers is none."""
+    """Map each campaign column that the table supplies to the table's name for it. Empty columns do not count."""
     filled = [name for name, profile in table.profiles.items() if set(+profile.counts) - {"placeholder"}]
     by_spelling = {name.casefold(): name for name in filled}
     sources = {each.name: by_spelling[each.name.casefold()] for each in columns if each.name.casefold() in by_spelling}

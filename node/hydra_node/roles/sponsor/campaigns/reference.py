@@ -1,4 +1,8 @@
-"""A campaign's reference set: the models that compare items with it, and advice about it."""
+"""Choose the models that score a campaign's submissions, and advise the sponsor about its reference set.
+
+The *reference set* is the sponsor's clean examples. Validators compare each submitted item with it, so what it lacks
+cannot be checked.
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -40,10 +44,11 @@ _COMMON_CLASS = 10
 def plan_checks(
     note: Note, view: RowView, reference: Sequence[Item], options: CampaignRequest
 ) -> tuple[tuple[str, ...], dict[str, tuple[str, dict[str, Path]]]]:
-    """Return the accepted languages and the result of `locate_models`, and say what stays unchecked.
+    """Decide which languages a new campaign accepts and which pretrained models score it, and say what stays unchecked.
 
-    Both are empty if the reference is too small for any check, except for speech, which is measured without one.
-    Raises HydraError.
+    Returns:
+        The accepted language codes, and the models as `locate_models` returns them. Both are empty if a campaign with
+        prompts has too few examples for any check. Speech is the exception, since its quality is measured without any.
     """
     is_unjudged = bool(options.prompts) and is_reference_too_small(view, reference)
     if view.modality == "audio":
@@ -64,7 +69,12 @@ def plan_checks(
 def locate_models(
     view: RowView, encoder: str, language_model: str, note: Note, languages: Sequence[str] = ()
 ) -> dict[str, tuple[str, dict[str, Path]]]:
-    """Download the chosen models if necessary, and return the name and the files of each, by role.
+    """Download the pretrained models with which validators will score a campaign's items, unless they are cached.
+
+    `encoder` and `language_model` are the sponsor's choices, in which "" selects the default for the columns in `view`.
+
+    Returns:
+        For each role, such as "encoder", the model's name and the paths of its files by file name.
 
     Raises:
         InvalidPolicyError: The items have a form that no pretrained model reads.
@@ -82,17 +92,21 @@ def locate_models(
 
 
 def read_located(located: Mapping[str, tuple[str, Mapping[str, Path]]]) -> dict[str, dict[str, bytes]]:
-    """Return the contents of the files that `locate_models` found, by role and name."""
+    """Read the files of the scoring models that `locate_models` has found, and return their bytes by role and name."""
     return {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
 
 
 def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: RowView) -> ScoringModels:
-    """Build the models that `locate_models` found. Raises UnsupportedModelError."""
+    """Load the scoring models that `locate_models` has returned, ready to run. Raises UnsupportedModelError."""
     return ScoringModels.load(read_located(located), view.modality)
 
 
 def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> UncheckedCases:
-    """Say which columns, classes and languages go unchecked. Raises HydraError for a `declared` language."""
+    """Tell the sponsor which columns, classes and languages validators will accept unchecked, and return that decision.
+
+    Raises:
+        HydraError: One of the further languages that the sponsor has `declared` is unknown, or the items are not texts.
+    """
     if declared and view.modality != "text":
         raise no_effect_error("--language", "texts or speech")
     check_codes(declared)
@@ -117,7 +131,10 @@ def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declare
 
 
 def has_unchecked_transcripts(view: RowView, reference: Sequence[Item], *, has_encoder: bool) -> bool:
-    """Return whether a reference is speech, most of whose transcripts validators could not check."""
+    """Return whether a campaign collects speech, and at least half of its examples' transcripts are uncheckable.
+
+    They can check a transcript only with an encoder, and only if several of the examples have those same words.
+    """
     if view.modality != "audio":
         return False
     checked = transcript_classes(view, reference) if has_encoder else {}
@@ -135,7 +152,7 @@ def _note_transcripts(note: Note, checked: Sequence[str]) -> None:
 
 
 def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> None:
-    """Report repeated items of a reference set, from which scoring learns only how often items recur."""
+    """Tell the sponsor if its examples contain duplicates, since scoring uses only the distinct ones."""
     count = len(distinct_items(view, reference))
     if count < len(reference):
         duplicates = pluralize(len(reference) - count, "duplicate")
@@ -143,7 +160,7 @@ def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> Non
 
 
 def check_size(note: Note, view: RowView, reference: Sequence[Item], *, has_prompts: bool = False) -> None:
-    """Raise InvalidPolicyError for a reference set that validators would decline, and warn of a small one."""
+    """Raise InvalidPolicyError if a campaign has too few distinct examples, and warn if it has rather few."""
     count = len(distinct_items(view, reference))
     size = f"the reference set has only {count} items that differ"
     if count < MIN_REFERENCE and has_prompts:
@@ -155,7 +172,7 @@ def check_size(note: Note, view: RowView, reference: Sequence[Item], *, has_prom
 
 
 def note_wants(note: Note, view: RowView, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
-    """Say how each `--want` was understood, and what it pays."""
+    """Tell the sponsor how each group that it asks for with `--want` was understood, and what bonus the group earns."""
     counts = count_reference(view, wants, reference)[view.classes :]
     for want, count in zip(wants, counts, strict=True):
         note(f"wanted: {want}: +{want.extra_percent}% pay if invited, {count:,} in the reference set")

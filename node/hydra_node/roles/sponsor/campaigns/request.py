@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class CampaignRequest(Options):
-    """A call for data. Amounts are tokens, such as 1000 or "0.5 USDC"."""
+    """The options for opening a campaign, which is a paid call for data. Amounts are tokens, such as "0.5 USDC"."""
 
     prompts: Annotated["Source", COMMON] = ""
     """Sentences to read, questions to answer or items to label: a table with those columns of the reference that you

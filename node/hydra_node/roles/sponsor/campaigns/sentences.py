@@ -28,7 +28,7 @@ _USUAL_SCRIPT_SHARE = 0.2  # of the sentences; a language may be written in two 
 
 
 class SentenceFinding(StrEnum):
-    """Why a sentence is left out or doubted. Each value completes the phrase "sentences that"."""
+    """Why a sentence that is to be read aloud is left out or doubted. Each value follows the words "sentences that"."""
 
     NO_LETTERS = "have no letters"
     TOO_LONG = f"take a slow reader more than {audio.MAX_SECONDS} s"
@@ -73,12 +73,12 @@ def screen_sentences(sentences: Sequence[str]) -> list[SentenceFinding | None]:
 
 
 def reading_seconds(sentence: str) -> float:
-    """Estimate the length of a usual recording of a sentence. A careful reader may take twice as long."""
+    """Estimate the seconds that reading `sentence` aloud takes. A careful reader may take twice as long."""
     return _PAUSE_SECONDS + _SECONDS_PER_SOUND * sum(map(_sounds_of, sentence))
 
 
 def clip_seconds(sentences: Sequence[str]) -> int:
-    """Return the longest recording that a campaign with at least one sentence should admit."""
+    """Return the limit, in whole seconds, on the length of a recording in a campaign for these sentences."""
     return min(math.ceil(_CLIP_ROOM * max(map(reading_seconds, sentences))), audio.MAX_SECONDS)
 
 

@@ -1,14 +1,18 @@
-"""What protects a job's model from a false update, as its plan and its model card state it.
+"""What protects a job's model from a cheating trainer, in the words of the job's plan and of its model card.
 
-Sampled audits make skipped work unprofitable, so they protect the pay. They miss most single lies, so only a replay of
-every step, or somebody's choice of trainers, protects the model.
+Recomputing a sample of the steps makes skipped work unprofitable, so it protects the pay. It misses most single lies,
+so only recomputing every step, or trusting somebody's choice of trainers, protects the model.
 """
 
 from enum import Enum
 
 
 class Assurance(Enum):
-    """The strongest reason to believe that a model contains no false update."""
+    """The strongest reason to believe that no trainer has put a false gradient into a job's model.
+
+    Validators have recomputed every step, the sponsor has named the trainers, a host has admitted them, or there is
+    none.
+    """
 
     REPLAYED = "replayed"
     NAMED_TRAINERS = "named trainers"
@@ -17,7 +21,7 @@ class Assurance(Enum):
 
     @classmethod
     def of(cls, *, is_fully_replayed: bool, names_trainers: bool, is_hosted: bool) -> "Assurance":
-        """Return what holds, given whether validators replay every step, and who chooses the trainers."""
+        """Return a job's strongest assurance, given whether every step is recomputed and who chooses trainers."""
         if is_fully_replayed:
             return cls.REPLAYED
         if names_trainers:

@@ -1,4 +1,4 @@
-"""The two models of which a job exports one: its trained model, and its free baseline."""
+"""Choose what a job exports: its trained model, or its baseline, which is a simple model that needs no training job."""
 
 import logging
 from collections.abc import Iterator
@@ -40,15 +40,15 @@ _log = logging.getLogger(__name__)
 
 @dataclass
 class ExportCandidates:
-    """Builds a job's models in a `scratch` folder when they are first needed, and chooses between them.
+    """Builds a job's trained model and its baseline as folders when first needed, and chooses which of them to export.
 
     Create it with `open_candidates`. All methods and properties block.
 
     Attributes:
         ipfs: Provides the job's files.
         trained: The checkpoint to consider.
-        scratch: An empty folder.
-        home: Hydra's home, in which a paid job's assessment is kept. None for a local run.
+        scratch: An empty folder in which the models are built.
+        home: Hydra's home, in which a paid job's comparison with its baseline is cached. None for a local run.
         wants_trained: Whether the sponsor has asked for this very checkpoint, whatever the baseline scores.
     """
 
@@ -60,22 +60,22 @@ class ExportCandidates:
 
     @cached_property
     def program(self) -> Program:
-        """The job's program."""
+        """The job's traced model with its initial weights, loaded from IPFS."""
         return open_program(self.ipfs, self.trained.spec)
 
     @cached_property
     def recipe(self) -> Recipe:
-        """How the job's model is rebuilt and run."""
+        """The description of the job's model, columns and task, from which an export is built and run."""
         return read_recipe(self.program)
 
     @cached_property
     def trained_folder(self) -> Path:
-        """The trained model, as an export without its card and its script."""
+        """A temporary folder with the trained model, like an export but without the model card and the script."""
         return self._save("trained", read_trained(self.ipfs, self.trained, self.program))
 
     @cached_property
     def baseline_folder(self) -> Path:
-        """The baseline or, if the job has none, the untrained model, in the same form as `trained_folder`."""
+        """A temporary folder with the job's baseline or, if it has none, with the untrained model."""
         validation = self.trained.validation
         if not (validation and validation.baseline):
             folder = self._save("untrained", self.program.read_parameters())
@@ -91,7 +91,11 @@ class ExportCandidates:
 
     @cached_property
     def assessment(self) -> Assessment | None:
-        """How the trained model compares with the baseline. None unless this machine has planned held-out rows."""
+        """The comparison of the trained model with the baseline on the held-out rows. It is computed once.
+
+        It is None if another machine has planned the job, if no rows were held out, if the model is the sponsor's own
+        module, or if the comparison has failed.
+        """
         checkpoint = str(self.trained.checkpoint)
         found = records.load_assessment(self.home, checkpoint) if self.home else None
         if found is None:
@@ -108,16 +112,20 @@ class ExportCandidates:
 
     @property
     def exports_baseline(self) -> bool:
-        """Whether the job's export is its baseline."""
+        """Whether the baseline is exported in place of the trained model, because training has not done well enough."""
         return bool(self.assessment and self.assessment.exports_baseline)
 
     @property
     def chosen_folder(self) -> Path:
-        """The folder of the model that the job exports."""
+        """The temporary folder with the model to export, which is the trained one unless the baseline wins."""
         return self.baseline_folder if self.exports_baseline else self.trained_folder
 
     def contenders(self, *, with_alternative: bool) -> list["Contender"]:
-        """Return the exported model for a comparison on a test set, after the other candidate if that is wanted."""
+        """Return the models to score on a test set. The last is the one that the job exports.
+
+        With `with_alternative`, the candidate that was not chosen comes first, provided that the two have been
+        compared.
+        """
         validation = self.trained.validation
         name = f"job {self.trained.job_id}" if self.trained.job_id else "the model"
         if validation and validation.may_export_baseline and self.wants_trained:
@@ -198,6 +206,6 @@ class ExportCandidates:
 def open_candidates(
     ipfs: IpfsClient, trained: TrainedModel, home: Path | None = None, *, wants_trained: bool = False
 ) -> Iterator[ExportCandidates]:
-    """Yield the `ExportCandidates` of a checkpoint, whose folders are deleted on exit."""
+    """Yield the builder of a checkpoint's model and of its baseline, whose folders are deleted on exit."""
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
         yield ExportCandidates(ipfs, trained, scratch, home, wants_trained)

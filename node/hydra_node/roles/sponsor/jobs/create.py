@@ -1,4 +1,4 @@
-"""The sponsor's path from a request to a paid job. `create_job` tells the whole story."""
+"""Open a paid training job: plan it, price it, ask the sponsor, and escrow the reward. `create_job` tells the story."""
 
 import asyncio
 import math
@@ -106,7 +106,10 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
 
 
 def dry_run(session: Session, request: JobRequest) -> Plan:
-    """Return the plan of a paid job, and keep nothing of it. It needs no wallet, and only its cost needs a network."""
+    """Plan and price a paid training job, report the plan and return it, without opening the job or keeping anything.
+
+    This needs no wallet. Without a network, the plan has no cost.
+    """
     inputs = resolve_inputs(session, request)
     chain = reachable_chain(session)
     with temporary_store() as store:
@@ -121,9 +124,10 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
 
 
 def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
-    """Return the key by which a request that names its model finds its job again.
+    """Return the key by which a repeated request finds its job, for a model that is given by name or path.
 
-    The `sources` are its `JobInputs.identities`, so that a changed review counts like an edited file.
+    `sources` stands in for the request's data. It comes from `JobInputs.identities`, so that a changed review of a
+    campaign counts like an edited file.
     """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
     inputs = ("data",) if str(request.model) in MODEL_KEYWORDS else ("model", "data")
@@ -133,7 +137,7 @@ def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
 def _plan(
     session: Session, request: JobRequest, inputs: JobInputs, store: BlockStore, chain: ChainClient | None
 ) -> JobPlan:
-    """Run `plan` within a network's memory ceiling. Trainers are expected at home, but on a LAN for a devnet."""
+    """Call `plan` with a network's limit on memory. Trainers are assumed to be in homes, but on a LAN for a devnet."""
     make_plan = partial(plan, default_links="home")
     if chain is not None:
         make_plan = partial(make_plan, ceiling_bytes=chain.escrow.limits().max_memory_bytes or math.inf)

@@ -27,7 +27,9 @@ from hydra_node.protocol.jobs import estimate
 CROWD_SEATS = 16
 """The most trainers for which a job is planned, unless its sponsor asks for more."""
 MIN_SEATS = 4
-"""The smallest swarm in which a trainer can fail while enough remain to bound a false contribution."""
+"""The fewest places for trainers that a job offers: one trainer can then fail, and enough remain to bound a false
+gradient.
+"""
 MIN_WORTH = 0.7
 """A crowd takes at most `1 / MIN_WORTH` times the passes of one machine.
 
@@ -42,7 +44,7 @@ A sponsor who sets the `seats` expects a crowd, and gets a plan for that crowd h
 
 _WORTHWHILE_SECONDS = 60  # a job does without the seats that together would save less
 _TOLERANCE = 1.05  # of the shortest time, within which a smaller batch and a finer codec are preferred
-_CRITICAL_BATCH = 1.1  # times the square root of the samples; see decision 0209
+_CRITICAL_BATCH = 1.1  # times the square root of the samples; an estimate from a few runs of Whisper
 _INT4_WORTH = 0.95
 _MIN_STEPS = 20  # with fewer, the warmup and the momentum take up most of a job
 
@@ -50,14 +52,18 @@ LinkKind = Literal["home", "lan"]
 
 
 def worth(alone: EngineSpec, planned: EngineSpec) -> float:
-    """Return what a sample of the `planned` job teaches, relative to a sample of one machine's job, `alone`."""
+    """Estimate how much a sample teaches in the `planned` job, relative to a single machine's job, `alone`.
+
+    The result is below 1 if the planned job has a larger batch, or sends its gradients with 4 bits. A worth of 0.8
+    means that it needs 1 / 0.8 times the samples to reach the same loss. The module's docstring has the formula.
+    """
     critical_batch = _CRITICAL_BATCH * math.sqrt(alone.steps * alone.global_batch)
     of_batch = (critical_batch + alone.global_batch) / (critical_batch + planned.global_batch)
     return of_batch * (_INT4_WORTH if planned.codec == "int4" else 1.0)
 
 
 class Crowd(NamedTuple):
-    """The trainers for which a job is planned.
+    """The trainers that a job is expected to get. It estimates their time for a step, and fits the job's batch to them.
 
     Attributes:
         links: The network between the trainers.
@@ -73,7 +79,9 @@ class Crowd(NamedTuple):
     smallest_share: float = 1.0
 
     def plan(self, alone: Spec, defaults: Defaults, options: TrainingOptions, overrides: Mapping[str, Any]) -> Spec:
-        """Return the job that this crowd should run.
+        """Adapt one machine's job to these trainers: its batch, steps, gradient format and number of trainers.
+
+        The result is the spec that reaches about the same loss soonest, by the module's model of cost.
 
         Args:
             alone: The job that one machine would run.
@@ -114,7 +122,7 @@ class Crowd(NamedTuple):
         return computing + updating + self.exchange_seconds(spec, trainers)
 
     def exchange_seconds(self, spec: EngineSpec, trainers: int) -> float:
-        """Return the duration of one all-reduce on the job's slowest links, or on its relay if that is slower."""
+        """Estimate the seconds that so many `trainers` need to sum their gradients once over the network."""
         sent_bytes = 2 * vector_format(spec).width * (trainers - 1) / trainers
         if self.links == "lan":
             return estimate.LAN_LATENCY_SECONDS + sent_bytes / estimate.LAN_SPEED

@@ -1,4 +1,4 @@
-"""Check a job's test set before it is paid for, and evaluate finished jobs on it. All of it stays on this machine."""
+"""Score the models of finished jobs, or exported folders, on a test set. The test set stays on this machine."""
 
 import asyncio
 from collections.abc import Sequence
@@ -37,7 +37,11 @@ def evaluate_models(
     group_by: Sequence[str],
     options: ReadOptions,
 ) -> list[Outcome]:
-    """Score jobs, given by their numbers, and exported folders on the same rows. See `Client.evaluate`."""
+    """Run models on the same test rows, report their scores by class and group, and return their outcomes.
+
+    A model is a job's ID or an exported folder. Without `test`, the rows are those that the last job has held out.
+    `Client.evaluate` describes the arguments.
+    """
     if not models or len(set(models)) < len(models):
         listed = ", ".join(map(str, models)) or "nothing"
         raise InvalidOptionError(f"cannot evaluate {listed}", expected="one or more different jobs or folders")

@@ -42,7 +42,10 @@ CARD_FILE = "README.md"
 
 
 async def write_model(candidates: ExportCandidates, path: Path, outcome: Outcome | None) -> None:
-    """Atomically create a .safetensors file with the trained weights, or else a folder with the chosen model."""
+    """Atomically create `path`: a .safetensors file with the trained weights, or else a folder with the chosen model.
+
+    A folder's model card includes `outcome`, the model's results on a test set, if there are any.
+    """
     with atomic_create(path) as temporary:
         if is_weights_file(path):
             await asyncio.to_thread(lambda: shutil.copyfile(candidates.trained_folder / WEIGHTS_FILE, temporary))
@@ -105,7 +108,7 @@ def _card(candidates: ExportCandidates, outcome: Outcome | None) -> bytes:
 
 
 def describe_export(trained: TrainedModel, assessment: Assessment | None, path: Path, *further: str) -> ModelExported:
-    """Return the event that says what was saved and how good it is, with `further` lines."""
+    """Return the event that says which model was saved at `path` and how good it is, with `further` lines."""
     checkpoint = str(trained.checkpoint)
     origin = f"job {trained.job_id}" if trained.job_id else "this run"
     steps = f"step {trained.step:,} of {trained.spec.steps:,}"
@@ -130,14 +133,14 @@ def describe_export(trained: TrainedModel, assessment: Assessment | None, path: 
 
 
 def check_destination(path: Path) -> None:
-    """Raise a HydraError unless a model can be exported to `path`."""
+    """Raise a HydraError if a model cannot be exported to `path`, because that exists or its parent does not."""
     if not path.absolute().parent.is_dir():
         raise InvalidOptionError(f"directory {path.parent} does not exist", remedy="create it, or choose another")
     require_absent(path)
 
 
 def export_model(session: Session, number: int, path: Path, step: int | None = None) -> ModelExported:
-    """Save a job's best model, or its checkpoint after `step` optimizer steps. See `Job.export`."""
+    """Download a paid job's best model, or its checkpoint of `step`, and save it at `path`. See `Job.export`."""
     check_destination(path)
     client = session.reader
     require_job(client, number, Kind.TRAINING)
@@ -154,7 +157,10 @@ def export_model(session: Session, number: int, path: Path, step: int | None = N
 
 
 async def export_found(session: Session, candidates: ExportCandidates, path: Path, report: Listener) -> ModelExported:
-    """Save the model of a paid job, with its latest results on a test set, and report that."""
+    """Save the model that `candidates` chooses for a paid job at `path`, and report and return the event.
+
+    The model card includes the latest results on a test set, if this machine has any.
+    """
     trained = candidates.trained
     number = trained.job_id
     assert number is not None
@@ -170,14 +176,20 @@ async def export_found(session: Session, candidates: ExportCandidates, path: Pat
 
 
 def load_outcome(home: Path, candidates: ExportCandidates) -> Outcome | None:
-    """Return the latest results on a test set of the model that a job exports, and not of its alternative. Blocking."""
+    """Load the saved test results of the model that a job exports, or return None if there are none. Blocking.
+
+    Results of the trained model do not count if the baseline is exported, nor the reverse.
+    """
     is_baseline = candidates.exports_baseline
     outcome = records.load_outcome(home, str(candidates.trained.checkpoint))
     return outcome if outcome and outcome.is_baseline == is_baseline else None
 
 
 def rewrite_card(home: Path, ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
-    """Replace the card in an earlier export of the same checkpoint. Blocking."""
+    """Write the model card in an exported `folder` anew, as when the job has since been settled. Blocking.
+
+    `trained` must be the checkpoint that was exported there.
+    """
     with open_candidates(ipfs, trained, home) as candidates, atomic_write(folder / CARD_FILE) as file:
         file.write(_card(candidates, load_outcome(home, candidates)))
 

@@ -45,7 +45,12 @@ _log = logging.getLogger(__name__)
 
 @dataclass
 class ModelExporter:
-    """Saves a job's model as `out`, if that is given."""
+    """Saves a paid job's model for a waiting sponsor once the best checkpoint is known, before the pay is final.
+
+    Attributes:
+        session: The sponsor's session.
+        out: Where to save the model. With None, nothing is saved.
+    """
 
     session: Session
     out: Path | None = None
@@ -53,7 +58,10 @@ class ModelExporter:
     _card: bytes | None = field(default=None, init=False)
 
     async def export_early(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
-        """Deliver before the job has ended. A failure must not end the command, which has yet to collect the refund."""
+        """Save the best model although the job is not settled yet. Its model card then says that it is not final.
+
+        A failure is only reported, because the command has yet to collect the refund. `conclude` then tries again.
+        """
         try:
             await self._export(ipfs, number, report)
         except (HydraError, OSError) as error:
@@ -73,7 +81,7 @@ class ModelExporter:
             report(Note("you can use the model now; this command stays only until the job is settled"))
 
     async def conclude(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
-        """Once the job has ended, deliver unless that is done, and put the audit's result into an early card."""
+        """At the job's end, save its model or, if that is saved already, add the audit's result to its card."""
         if self._exported is None:
             await self._export(ipfs, number, report)
             return
@@ -111,9 +119,10 @@ def open_job(
     trainers: Sequence[str],
     report: Listener,
 ) -> int:
-    """Escrow the reward of a job that only `trainers` may join, if any are named, and return its number. Blocking.
+    """Publish a training job's spec, lock its reward in the escrow contract, and return the new job's ID. Blocking.
 
-    The same idempotency `key` returns the same job, whatever the terms.
+    If any `trainers` are given, only those addresses may join. The same idempotency `key` returns the same job,
+    whatever the terms.
 
     Raises:
         InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
@@ -127,16 +136,17 @@ def open_job(
 
 
 async def resume(session: Session, report: Listener, number: int, exporter: ModelExporter | None) -> None:
-    """Start the sponsor's node and `follow` a job that is already open."""
+    """Start the sponsor's node, and call `follow` for an open job, to report its progress until its end."""
     report(Busy(f"looking up job {number}"))
     async with WalletNode(session).shared(session.signer) as host:
         await follow(session, host, report, number, exporter)
 
 
 async def follow(session: Session, host: Host, report: Listener, number: int, exporter: ModelExporter | None) -> None:
-    """Serve a job's inputs until it has ended. Show how it learns, and deliver and store its model.
+    """Serve a paid job's model and data, report its progress until it has ended, and collect its refund and its model.
 
-    Without a `exporter`, return once validators hold the inputs, and leave the rest to a background node.
+    With None as the `exporter`, this returns as soon as validators hold the inputs, and leaves the rest to a background
+    node.
     """
     client = session.signer
     with hint_at_resuming(client, number, report):
@@ -184,7 +194,10 @@ async def _store_model(
 
 
 async def _report_curve(tracker: CurveTracker, exporter: ModelExporter, report: Listener) -> None:
-    """Report each point, whichever process has measured it, and deliver the best. Returns when the job has ended."""
+    """Report each new validation result, and export the best model as soon as that is known.
+
+    This returns when the job has ended.
+    """
     client = tracker.client
     number = tracker.number
     shown: set[CurvePoint] = set()

@@ -1,4 +1,4 @@
-"""What the names in a request stand for, and the private block store in which a job's inputs are prepared.
+"""Resolve the data and trainers that a job's request names, and provide the private store in which a job is planned.
 
 Planning stores a model and its data before the sponsor has agreed to publish anything. The wallet's node would serve
 them to any peer that knows their CIDs, and keep them after a crash. So they go to a temporary store that no peer can
@@ -44,10 +44,10 @@ _COPIED_BLOCKS = 64  # at a time
 
 
 class JobInputs(NamedTuple):
-    """What the names in a request stand for.
+    """The data and the trainers of a job's request, with every name resolved to a path, a CID or an address.
 
     Attributes:
-        sources: The path or CID behind each name in the data. Empty for the arrays of a module.
+        sources: The path or CID behind each name in the data. Empty if the model is a module, whose data are arrays.
         trainers: The distinct addresses of the named trainers, sorted.
         datasets: What is known about those of the `sources` that are datasets, by name.
     """
@@ -57,7 +57,7 @@ class JobInputs(NamedTuple):
     datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
 
     def identities(self) -> list[str]:
-        """Return the sources in the form that makes two requests equal, whatever was withdrawn between them."""
+        """Return a name for each source of data that withdrawals do not change, for the idempotency key."""
         return [self.datasets[name].identity if name in self.datasets else each for name, each in self.sources.items()]
 
 
@@ -84,7 +84,11 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
 
 
 def confirm_data(session: Session, inputs: JobInputs) -> None:
-    """Ask before training on items that are flagged, or may have been withdrawn. Raises HydraError for a refusal."""
+    """Ask the sponsor before training on items that are flagged as hate speech, or that may have been withdrawn.
+
+    Raises:
+        HydraError: The sponsor declines.
+    """
     for name, dataset in inputs.datasets.items():
         if not dataset.is_checked:
             session.confirm(f"Train on {name}, although contributors may have withdrawn some of it?")
@@ -101,7 +105,10 @@ def confirm_data(session: Session, inputs: JobInputs) -> None:
 
 
 def warn_of_later_withdrawals(session: Session, inputs: JobInputs, job: int) -> None:
-    """Warn that a job which a repeated request has found is older than a withdrawal from one of its campaigns."""
+    """Warn that an existing `job` still trains on rows that contributors have withdrawn since it was opened.
+
+    This matters when a repeated request resumes that job, instead of opening one without those rows.
+    """
     campaigns = {origin.campaign for dataset in inputs.datasets.values() for origin in dataset.origins}
     if not campaigns:
         return
@@ -136,7 +143,7 @@ def _reject_reading_options(request: JobRequest) -> None:
 
 
 def check_out(request: JobRequest, out: Path, remedy: str = "choose another --out") -> None:
-    """Raise a HydraError unless the model of a request can be saved as `out`."""
+    """Raise a HydraError if a model cannot be saved as `out`: that exists, or lies inside one of the inputs."""
     if out.exists():
         raise InvalidOptionError(f"{out} exists", remedy=remedy)
     check_destination(out)
@@ -151,7 +158,7 @@ def check_out(request: JobRequest, out: Path, remedy: str = "choose another --ou
 
 @contextlib.contextmanager
 def temporary_store() -> Iterator[BlockStore]:
-    """Yield an empty block store. It is deleted on exit or, if this process is killed, by the next one."""
+    """Yield an empty IPFS block store that no peer can reach. It is deleted on exit, or after a crash."""
     scratch = Scratch.create()
     try:
         yield BlockStore(scratch.folder)
@@ -161,7 +168,10 @@ def temporary_store() -> Iterator[BlockStore]:
 
 @contextlib.asynccontextmanager
 async def open_store(session: Session, sources: Iterable[str], store: BlockStore) -> AsyncIterator[IpfsClient]:
-    """Yield a client of a temporary store. It contacts peers only if the inputs include a CID, to read that data."""
+    """Yield an IPFS client that reads and writes the private block `store`, and serves nothing of it to peers.
+
+    If one of the data `sources` is a CID, a peer is started in order to fetch missing blocks into the store.
+    """
     async with contextlib.AsyncExitStack() as stack:
         fetch = None
         if any(map(importing.dataset_cid, sources)):
@@ -180,7 +190,10 @@ async def _fetch_through(host: Host, store: BlockStore, *cids: Cid) -> None:
 
 
 def copy_inputs(spec: TrainingSpec, source: BlockStore, target: BlockStore) -> None:
-    """Copy and pin a job's program, its samples and any data that was imported for it. Raises StorageError."""
+    """Copy a planned job's model and data from the private store `source` into the node's store `target`, and pin them.
+
+    From then on, peers can fetch them. Raises StorageError.
+    """
     wanted = {spec.program, spec.dataset, spec.provenance.dataset}
     for root in source.pins():
         if str(root) in wanted:

@@ -51,7 +51,7 @@ from hydra_node.system.options import require_type
 
 
 def plan_locally(session: Session, request: JobRequest) -> Plan:
-    """Return the plan of a local run, and keep nothing of it."""
+    """Plan the training of a request on this machine, and report and return the plan, without training."""
     request = _for_this_machine(session, request)
     inputs = resolve_inputs(session, request)
     with temporary_store() as store:
@@ -65,7 +65,10 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
 
 
 def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExported:
-    """Plan a request, train it, and save the model as `out`. Another call resumes."""
+    """Train the model of a request on this machine, with no chain or peers, and save it as `out`.
+
+    If the run is interrupted, another call with the same request resumes from its last checkpoint.
+    """
     request = _for_this_machine(session, request)
     check_out(request, out)
     threads = _count_threads(session)

@@ -73,7 +73,13 @@ def _describe_columns(recipe: NetworkRecipe, role: columns.Role) -> str:
 
 
 def describe_coverage(audit_rate: float, certifications: Sequence[Certification], best_effort: str = "") -> str:
-    """Say how much of the certified work an honest committee has replayed. See `TrainedModel` for `best_effort`."""
+    """Return the sentences of a model card that say how many validators signed each step, and how much they recomputed.
+
+    Args:
+        audit_rate: The share of the steps that validators had to recompute, from 0 to 1.
+        certifications: The validators' signed statements about the job's steps.
+        best_effort: On a hosted network, a sentence about what its validator had time for. It replaces the rate.
+    """
     if not certifications:
         return "No step was certified."
     fewest = min(each.signers for each in certifications)

@@ -1,4 +1,7 @@
-"""From a request to the spec of a job. Read `plan` from top to bottom. It needs no chain, and spends nothing."""
+"""Turn a sponsor's request into the complete definition of a training job, its *spec*. Read `plan` from top to bottom.
+
+Planning needs no chain, and spends nothing.
+"""
 
 from __future__ import annotations
 
@@ -47,23 +50,23 @@ BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a
 
 
 class JobPlan(NamedTuple):
-    """What a job trains, and what that takes. It can be priced and opened, or run on this machine.
+    """A training job that is ready to be priced and opened, or to be run on this machine, with what it will take.
 
     Attributes:
-        spec: The complete spec.
+        spec: The document that defines the job completely.
         crowd: The trainers and the network for which the job was planned.
         worth: What each of the job's samples teaches, relative to a sample of the job that one machine would run.
         trainers: The addresses of the only trainers that may join. Empty if the sponsor names none.
         is_hosted: Whether the job was planned for a network that admits only the members of a host.
-        check: The result of comparing the program's gradient with PyTorch's.
-        train: Number of training samples.
+        check: The result of comparing the traced model's gradient with PyTorch's.
+        train: The number of training samples.
         validation: The held-out rows, and the baseline with which the trained model will be compared on them.
         micro_batch: The most samples that a trainer computes at once.
-        samples_per_s: Throughput of one core of this machine.
-        worst_step_seconds: The time that this core needs for the costliest step that the program allows.
-        input_bytes: Size of the program and the dataset.
-        working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
-        graphs: The program's graphs. While a plan holds them, opening the program parses and plans nothing again.
+        samples_per_s: The throughput of one core of this machine.
+        worst_step_seconds: The time that this core needs for the costliest step that the job allows.
+        input_bytes: The size of the traced model and the dataset.
+        working_bytes: The memory that computing a gradient takes, beyond the weights and the optimizer's state.
+        graphs: The traced graphs. While a plan holds them, opening the job's program parses nothing again.
         other_sizes: For speech, what the job would take with each usual size of the model.
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
     """

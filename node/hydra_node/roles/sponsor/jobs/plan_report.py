@@ -1,4 +1,7 @@
-"""A plan in words and figures, as its sponsor sees it before anything is trained or paid."""
+"""Describe a job's plan to its sponsor before anything is trained or paid: the data, the model, the time and the cost.
+
+A plan is a dictionary of lines by label. A few are always shown, some become warnings, and `--details` adds the rest.
+"""
 
 import math
 from collections.abc import Iterable, Sequence
@@ -35,7 +38,7 @@ _RISKS = ("risk", "poison", "decline")
 
 
 def report_local_plan(request: JobRequest, plan: JobPlan, report: Listener, threads: int) -> Plan:
-    """Report and return the plan of a run on so many `threads` of this machine."""
+    """Show the user the plan for training on so many `threads` of this machine, and return the event that holds it."""
     lines = _describe_training(request, plan, "they stay on this machine")
     micro_batches = math.ceil(plan.spec.global_batch / plan.micro_batch)
     cores = min(threads, micro_batches)  # further threads share a micro-batch, which gains little
@@ -49,7 +52,10 @@ def report_local_plan(request: JobRequest, plan: JobPlan, report: Listener, thre
 
 
 def report_unpriced_plan(request: JobRequest, plan: JobPlan, report: Listener, remedy: str) -> Plan:
-    """Report and return the plan of a paid job whose cost is unknown. `remedy` says how to find it out."""
+    """Show the user the plan of a paid job whose cost is unknown, and return the event that holds it.
+
+    `remedy` tells the user how to get a price, such as by joining a network.
+    """
 
     def needs_of(spec: TrainingSpec) -> ResourceEstimate:
         return estimate(spec, None, plan.samples_per_s, plan.input_bytes, validators=1)
@@ -63,7 +69,7 @@ def report_unpriced_plan(request: JobRequest, plan: JobPlan, report: Listener, r
 
 
 def report_priced_plan(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
-    """Report and return the plan of a paid job, with its terms."""
+    """Show the user the plan of a paid job with its cost and terms, and return the event that holds it."""
     lines = _describe_training(request, plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, price.needs, price.seated_needs)
     lines |= _describe_terms(plan.spec, price, client.currency)
@@ -277,7 +283,10 @@ def _warn_of_low_fee(spec: TrainingSpec, price: Quote) -> str:
 
 
 def describe_trust(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool = False) -> dict[str, str]:
-    """Return the lines of a plan that say what protects the model, given the addresses of any named `trainers`."""
+    """Return the lines of a plan, by label, that say whom the sponsor must trust and what a cheating trainer could do.
+
+    `trainers` has the addresses of the only trainers that may join, and is empty if anybody may.
+    """
     assurance = Assurance.of(is_fully_replayed=spec.audit_rate == 1, names_trainers=bool(trainers), is_hosted=is_hosted)
     lines = {"poison" if assurance is Assurance.NONE else "trust": PLAN_WORDING[assurance]}
     if trainers:

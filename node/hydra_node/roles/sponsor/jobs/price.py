@@ -1,4 +1,4 @@
-"""What a sponsor offers for a training job, and the on-chain terms that follow from it."""
+"""Derive a training job's terms on chain from its plan and its reward: pay per sample, stake and deadlines."""
 
 from datetime import timedelta
 from typing import NamedTuple
@@ -33,7 +33,11 @@ MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
 
 
 def parse_reward(client: ChainClient, reward: Amount) -> int:
-    """Return a job's reward in wei. Raises InvalidOptionError if it is missing where tokens may be worth something."""
+    """Convert the reward that a sponsor has given for a job into wei. Only a devnet or a hosted network has a default.
+
+    Raises:
+        InvalidOptionError: The reward is zero, or is missing on a chain whose tokens may be worth something.
+    """
     if reward == "" and client.deployment.chain_id not in LOCAL_CHAINS:
         raise InvalidOptionError(
             "the job has no reward", remedy=f"pass --reward with the amount of {client.currency.symbol} to escrow"
@@ -42,10 +46,16 @@ def parse_reward(client: ChainClient, reward: Amount) -> int:
 
 
 class Quote(NamedTuple):
-    """A job's checked terms, what a trainer needs for it, and its cost in wei.
+    """The terms and the cost of a planned training job, as `quote` works them out. Amounts are in wei.
 
-    The `needs` hold with the fewest trainers, and the `seated_needs` with all seats taken. The `overhead` is what all
-    validators are expected to compute, as a share of what all trainers do.
+    Attributes:
+        offer: The reward, the validators' fee and the deadlines.
+        terms: The steps, the pay per sample and the stake that a trainer needs.
+        needs: The estimated time, traffic and disk space with the fewest trainers with which the job starts.
+        seated_needs: The same estimate with as many trainers as the job admits.
+        trainer_pay: What all trainers together earn if the job completes.
+        opening_fee: What the contract charges for opening the job.
+        overhead: What all validators are expected to compute, as a share of what all trainers do.
     """
 
     offer: Offer
@@ -58,12 +68,14 @@ class Quote(NamedTuple):
 
     @property
     def cost(self) -> int:
-        """What the sponsor spends if the job completes."""
+        """What the sponsor spends if the job completes, in wei, including the validators' and the opening fee."""
         return self.trainer_pay + self.offer.validator_fee + self.opening_fee
 
 
 def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
-    """Fill in the terms that the sponsor left open, and check all of them against the deployment. Moves no funds.
+    """Work out a planned job's pay per sample, stake, fees and deadlines, filling in the defaults.
+
+    All terms are checked against the network's limits. No funds are moved.
 
     Raises:
         InvalidOptionError: An amount is invalid, or the reward leaves no pay for trainers.
@@ -107,6 +119,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
             remedy="increase the reward, or lower --rate",
         )
 
+    # Estimate how long the training takes, with the fewest and with the most trainers.
     clock = committee_timing(market.chain_id)
     certifying = estimate.certification_seconds(spec, terms, clock)
     pacing = None if is_best_effort(spec, clock) else terms  # without terms, an estimate leaves out the audits
@@ -114,6 +127,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
         estimate.estimate(each, pacing, samples_per_s, plan.input_bytes, market.validators).no_faster_than(certifying)
         for each in (spec, estimate.fully_seated(spec))
     )
+    # The voting window must let a validator that is slower than this machine download the job and replay steps.
     audit_seconds = estimate.audit_window(spec, samples_per_s, plan.input_bytes)
     slow_validator = samples_per_s / estimate.TIME_MARGIN
     catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock)
@@ -121,6 +135,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     demanded = max(catch_up, worst_replay, estimate.shortest_window(spec, slow_validator, plan.input_bytes, clock))
     ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
     window = payment.window or default_window(client, ample)
+    # The duration covers the time for trainers to find the job, and the training on the slowest links.
     training_seconds = needs.slow_link_seconds
     join_seconds = min(spare_seconds(client, JOIN_SECONDS), limits.max_duration // 2)
     working = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
@@ -135,7 +150,10 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
 
 
 def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: Listener) -> None:
-    """Warn of terms under which validators may decline a job, or it cannot finish. Opening it would burn a fee."""
+    """Warn the sponsor if validators may decline a job's stake or deadlines, or if it cannot finish in time.
+
+    Opening such a job would waste the opening fee.
+    """
     if count_auditors(client) and price.terms.stake > highest_accepted_stake(client):
         text = "validators may decline so high a stake, and the opening fee is then lost: lower --min-stake"
         report(Notice(text))
@@ -159,13 +177,16 @@ def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: List
 
 
 def count_auditors(client: ChainClient) -> int:
-    """Return the largest possible number of validators in a drawn committee."""
+    """Return how many validators could check one job: all that have stake, but no more than a committee has votes."""
     client.history.refresh()
     return min(len(validator_weights(client.history)), client.committees.tickets())
 
 
 def highest_accepted_stake(client: ChainClient) -> int:
-    """Return the highest trainer stake, in wei, whose bond a validator of average stake risks by default."""
+    """Estimate the highest stake per trainer, in wei, that a job can demand before validators decline it.
+
+    To accuse a trainer, a validator must deposit a part of that stake, and by default risks only a share of its own.
+    """
     average = validator_stake(client) // (count_auditors(client) or 1)
     return int(BOND_DIVISOR * deterrence.MAX_BOND_SHARE * average)
 

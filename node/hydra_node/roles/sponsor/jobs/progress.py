@@ -16,7 +16,7 @@ _ASK_A_VOLUNTEER = "if one does not join, `hydra-node volunteer status` on its c
 
 @dataclass
 class JobProgress:
-    """Describes a job's progress, with an estimate that rarely changes.
+    """Writes the status line of a running job for its sponsor, with an estimate of the end that is revised only rarely.
 
     Attributes:
         steps: The number of steps that the job is to take.
@@ -32,7 +32,10 @@ class JobProgress:
     _end: int = field(default=0, init=False)
 
     def observe(self, done: int, timestamp: int) -> None:
-        """Note that `done` steps were certified at this chain time. Earlier certificates are ignored."""
+        """Record that `done` steps were certified at the chain's time `timestamp`, and revise the estimated end.
+
+        A count that is no higher than an earlier one is ignored.
+        """
         if done <= self._done:
             return
         self._done = done
@@ -48,7 +51,13 @@ class JobProgress:
             self._end = timestamp + remaining
 
     def describe(self, phase: Phase, pay_at: int | None, loss: float | None = None) -> str:
-        """Return one line. `pay_at` is the chain time at which the closing result becomes final, once there is one."""
+        """Return one line about the job's progress: its steps so far and its expected end, or whom it waits for.
+
+        Args:
+            phase: The job's phase on chain.
+            pay_at: The chain's time at which the last result becomes final, once that result has been proposed.
+            loss: The latest training loss, if it is known.
+        """
         if phase.label == WAITING_FOR_TRAINERS or self._is_deserted(phase):
             text = f"{phase}; {_ASK_A_VOLUNTEER}"
             if self.computers:

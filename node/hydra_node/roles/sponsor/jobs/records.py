@@ -1,4 +1,7 @@
-"""The baselines, test sets and results of a sponsor's jobs. All are private files, which no node serves."""
+"""Keep the baselines and the evaluation results of a sponsor's jobs as private files in Hydra's home.
+
+No node serves these files to peers.
+"""
 
 import hashlib
 import logging
@@ -16,32 +19,35 @@ _log = logging.getLogger(__name__)
 
 
 def save_own_job(home: Path, spec_hash: bytes, validation: Validation) -> None:
-    """Remember that this machine has planned the job with this spec, and what the plan has prepared for judging it."""
+    """Record that this machine has planned the job with this spec, with the job's held-out rows and baseline."""
     save_record(_record_file(home, "own-jobs", spec_hash), validation)
 
 
 def load_own_job(home: Path, spec_hash: bytes) -> Validation | None:
-    """Return what `save_own_job` has stored, or None for a stranger's job, whose program is never run unasked."""
+    """Return the held-out rows and the baseline of a job that this machine has planned, or None for anybody else's job.
+
+    This is also the test of whether the job's model may be run here without asking.
+    """
     return load_record(_record_file(home, "own-jobs", spec_hash), Validation)
 
 
 def save_assessment(home: Path, checkpoint: str, assessment: Assessment) -> None:
-    """Remember how the trained parameters with the CID `checkpoint` compare with their job's baseline."""
+    """Cache the comparison of the trained weights with the CID `checkpoint` with their job's baseline."""
     save_record(_record_file(home, "assessments", checkpoint.encode()), assessment)
 
 
 def load_assessment(home: Path, checkpoint: str) -> Assessment | None:
-    """Return what `save_assessment` has stored, if anything."""
+    """Return the cached comparison of the trained weights with the CID `checkpoint` with their baseline, or None."""
     return load_record(_record_file(home, "assessments", checkpoint.encode()), Assessment)
 
 
 def save_outcome(home: Path, checkpoint: str, outcome: Outcome) -> None:
-    """Remember the outcome of the trained parameters with the CID `checkpoint`, in place of any earlier one."""
+    """Save the results on a test set of the trained weights with the CID `checkpoint`, in place of any earlier ones."""
     save_record(_record_file(home, "outcomes", checkpoint.encode()), outcome)
 
 
 def load_outcome(home: Path, checkpoint: str) -> Outcome | None:
-    """Return what `save_outcome` has stored, if anything."""
+    """Return the latest saved results on a test set of the trained weights with the CID `checkpoint`, or None."""
     return load_record(_record_file(home, "outcomes", checkpoint.encode()), Outcome)
 
 
@@ -52,13 +58,13 @@ def _record_file(home: Path, folder: str, key: bytes) -> Path:
 
 
 def save_record(file: Path, record: object) -> None:
-    """Write a value atomically, as private JSON."""
+    """Write `record` to `file` as JSON, atomically and readable only by this user. A missing folder is created."""
     filesystem.private_directory(file.parent)
     filesystem.write_private(file, msgspec.json.encode(record))
 
 
 def load_record(file: Path, kind: type[T]) -> T | None:
-    """Read what `save_record` has written, or None if the file is missing or damaged."""
+    """Read a JSON file from `save_record` as a value of type `kind`. Return None if it is missing or damaged."""
     try:
         return msgspec.json.decode(filesystem.read_shared(file), type=kind)
     except FileNotFoundError:

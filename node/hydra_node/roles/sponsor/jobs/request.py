@@ -1,4 +1,4 @@
-"""What a sponsor asks for. A request is also its own idempotency key: an equal one finds the job that it has opened."""
+"""The options with which a sponsor asks for a training job. Repeating a request resumes its job."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class PaymentOptions(Options):
-    """How a job's reward is divided and secured. Amounts are tokens, such as 500 or "0.5 USDC"."""
+    """Further terms of a paid job: pay, stake, audits and deadlines. Amounts are tokens, such as "0.5 USDC"."""
 
     rate: Amount = ""
     """Pay per certified sample. Default: the reward, less the validator fee, divided by the samples."""

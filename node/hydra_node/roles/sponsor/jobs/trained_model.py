@@ -1,4 +1,4 @@
-"""The result of a job: which checkpoint it is, and what is known about how it was checked."""
+"""Find the checkpoint that is a job's result, and collect what is known about how validators have checked it."""
 
 import asyncio
 import logging
@@ -41,19 +41,19 @@ NEVER_FINAL = "this model is not final: the job has ended, but no result is avai
 
 
 class TrainedModel(NamedTuple):
-    """One checkpoint of a run.
+    """A checkpoint of a paid job or a local run, with all that an export says about its training and its verification.
 
     Attributes:
-        job_id: The job's number, or None after a local run.
+        job_id: The job's ID, or None after a local run.
         spec: What was trained.
-        checkpoint: The CID of the parameters.
+        checkpoint: The CID of the trained weights.
         warnings: Reasons to doubt the model.
-        certifications: The certificates of the job's steps.
-        validation: What the job's plan has prepared for judging the model. None if another machine has planned it.
-        assurance: What protects the model from a false update.
-        step: The number of optimizer steps that led to it.
+        certifications: The validators' signed statements about the job's steps.
+        validation: The held-out rows and the baseline from the job's plan. None if another machine has planned it.
+        assurance: What protects the model from a cheating trainer.
+        step: The number of optimizer steps that led to the checkpoint.
         is_final: Whether nobody can contest these steps any more.
-        curve: What this machine has measured of the run.
+        curve: The validation results that this machine has measured during the run.
         best_effort: A text on how much a host's validator has replayed. Empty if the job's audit rate decides that.
     """
 
@@ -76,7 +76,7 @@ class TrainedModel(NamedTuple):
 
     @property
     def metrics(self) -> Metrics:
-        """The validation results of the untrained model and of this one. Empty unless it was measured."""
+        """The scores on the held-out rows "before" training and "after" this checkpoint. Empty if not measured."""
         point = self.curve.point_of(str(self.checkpoint))
         if point is None:
             return {}
@@ -134,7 +134,10 @@ async def find_model(
 
 
 def choose_step(curve: ValidationCurve, available: Collection[int], wanted: int | None = None) -> int:
-    """Return the `wanted` one of the `available` optimizer steps, or else the best, or the latest if none is measured.
+    """Choose the checkpoint to export among the steps that are `available`, and return its step.
+
+    That is the `wanted` step if one is given, or else the best on the validation `curve`, or the latest if no trained
+    checkpoint has been measured.
 
     Raises:
         InvalidOptionError: The wanted step is not available.
@@ -153,7 +156,7 @@ def choose_step(curve: ValidationCurve, available: Collection[int], wanted: int 
 
 
 def store_kept(ipfs: IpfsClient, spec: TrainingSpec, folder: RunFolder, step: int) -> Cid:
-    """Put the kept parameters after `step` optimizer steps into the block store, and return their CID. Blocking."""
+    """Add the weights that a run's `folder` has saved for `step` to IPFS, and return their CID. Blocking."""
     program = open_program(ipfs, spec)
     parameters = folder.checkpoints.read_parameters(program, step)
     return ipfs.add(checkpoint_buffers(program, parameters, step), pin=False)
@@ -185,12 +188,12 @@ def _with_audit(client: ChainClient, ipfs: IpfsClient, job_id: int, trained: Tra
 
 
 def was_fully_replayed(spec: TrainingSpec, result: settlements.SettlementDocument) -> bool:
-    """Return whether the committee had to replay each step of a model before certifying it, and seems to have."""
+    """Return whether a job required validators to recompute every step, and its final `result` shows no false one."""
     # A certified false step proves that its signers did not replay it.
     return spec.audit_rate == 1 and result.steps > 0 and not result.false_steps
 
 
 def read_trained(ipfs: IpfsClient, trained: TrainedModel, program: Program) -> Vector:
-    """Return a job's trained parameters as a flat vector. Blocking."""
+    """Download the weights of the checkpoint `trained`, and return them as one flat vector. Blocking."""
     profiler.check_memory(trained.spec, None, vectors=2)
     return read_checkpoint(program, ipfs.cat(trained.checkpoint, checkpoint_limit(trained.spec)))

@@ -1,4 +1,4 @@
-"""Turn the sources that a job names into its one dataset."""
+"""Turn the files and datasets that a job's request names into one dataset, and choose the default model for it."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -62,7 +62,7 @@ def gather(
 
 
 def choose_model(ipfs: IpfsClient, dataset: Cid, requested: str, report: Report) -> str:
-    """Return the `requested` model, or else report and return the default for the data."""
+    """Return the name of the model to train: the `requested` one or, for "auto", the default for the dataset."""
     if requested != AUTO_MODEL:
         return requested
     model = default_model(sharded.open_dataset(ipfs, dataset).used_columns())
@@ -84,7 +84,7 @@ def default_model(columns: Sequence[Column]) -> str:
 
 
 def warn_of_recordings(ipfs: IpfsClient, dataset: Cid, report: Listener, *, is_hosted: bool) -> None:
-    """Warn that a paid job gives away any recordings, and the names of their speakers."""
+    """If a dataset has recordings, warn the sponsor that a paid job discloses them, and the names of their speakers."""
     columns = sharded.open_dataset(ipfs, dataset).declared_columns
     seen = "known to its trainers" if is_hosted else "public"
     if any(column.kind == "audio" for column in columns):

@@ -1,13 +1,13 @@
-"""The review of a campaign, from its first submission on. It changes the dataset and never the pay.
+"""The sponsor's review of a campaign's data, from the first submission on. It changes the dataset, and never the pay.
 
-1. The `intake` follows the chain and the validators' checks, and stores the accepted submissions: the `delivery`.
-2. `screening` flags personal data in them, and hate speech with the model of `moderation`.
-3. On a hosted network, listeners cast `votes` on recordings. The `exchange` carries the votes from the host's page to
-   the sponsor, and the sponsor's decisions back.
-4. In `submissions`, the sponsor browses the items, and drops, restores or corrects them. `display` makes them safe to
-   look at.
-5. The `selection` is what remains for the dataset.
+1. `intake` follows the chain and the validators' checks, and downloads the accepted submissions. `delivery` reads them
+   back from disk.
+2. `screening` flags personal data in them, and hate speech with the model in `moderation`.
+3. On a hosted network, people listen to one another's recordings and cast `votes`. `exchange` carries the votes from
+   the host's page to the sponsor, and the sponsor's decisions back.
+4. In `submissions`, the sponsor browses the items, drops, restores or corrects them, and gets the list of what remains
+   for the dataset. `display` makes items safe to look at.
 
-All of this is kept in a `ledger`, which commands, the background node and the dashboard share. The host's page has a
-ledger of its own, so the page and the sponsor derive an item's state by the same rule.
+Start at `ledger`, the SQLite file that holds all of this. Commands, the background node and the dashboard share it. The
+host's page has a ledger of its own, so the page and the sponsor derive an item's state by the same rule.
 """

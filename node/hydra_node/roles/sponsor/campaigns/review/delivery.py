@@ -1,4 +1,4 @@
-"""What a campaign has received, read from a node's data directory. This needs no peer and no wallet."""
+"""Read the submissions that a campaign has received from a node's data directory. This needs no peer and no wallet."""
 
 from dataclasses import dataclass
 from functools import cached_property
@@ -17,15 +17,20 @@ from hydra_node.protocol.campaigns.row_view import written_texts
 
 
 def submission_number(submission_id: int) -> int:
-    """Return a submission's place in its campaign, from 1. The upper bits of its ID name the campaign."""
+    """Convert a submission's ID on chain into its number within its campaign, which starts at 1."""
     return submission_id % 2**32
 
 
 @dataclass(frozen=True)
 class Delivery:
-    """A campaign whose accepted submissions are pinned in the data directory `folder` as they arrive.
+    """Reads and decodes the submissions to one campaign that a node has downloaded.
 
-    Its items have the `columns`, of which the sponsor has supplied the `prompted` ones.
+    Attributes:
+        campaign: The campaign's ID.
+        sponsor: The address of its sponsor.
+        folder: The node's data directory, in whose block store the submissions are pinned.
+        columns: The columns of the campaign's items.
+        prompted: The names of the columns that the sponsor supplies, such as the sentence to read.
     """
 
     campaign: int
@@ -36,11 +41,12 @@ class Delivery:
 
     @cached_property
     def contributed_columns(self) -> list[Column]:
-        """The columns to screen. The sponsor knows what its own prompts say."""
+        """The columns that contributors fill in, as opposed to those that the sponsor supplies as prompts."""
         return [column for column in self.columns if column.name not in self.prompted]
 
     @property
     def has_texts(self) -> bool:
+        """Whether contributors write texts or chat messages, which then need checking for hate speech."""
         return any(column.kind in ("text", "messages") for column in self.contributed_columns)
 
     @property
@@ -63,7 +69,10 @@ class Delivery:
         return items.unpack(b"".join(chunks))
 
     def decode(self, item: Item) -> Row | None:
-        """Return an item's cells with its class by name, or None if it is malformed, as a rejected one may be."""
+        """Decode an item into its cells by column, with a class by its name and a photo as PNG bytes.
+
+        Returns None if the item is malformed, as a rejected one may be.
+        """
         try:
             row = items.decode(self.columns, item)
         except InvalidDataError:

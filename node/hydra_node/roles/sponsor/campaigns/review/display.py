@@ -1,4 +1,4 @@
-"""Turn a stranger's item into something that a page or a terminal can safely show."""
+"""Turn a submitted item, which may be hostile, into texts, pictures and sound that are safe to show."""
 
 import unicodedata
 from collections.abc import Iterator
@@ -22,7 +22,14 @@ _SHOWN_NUMBERS = 64
 
 @dataclass(frozen=True)
 class Cell:
-    """A column or a message. A picture has a `png` and a recording a `wav`, both encoded here from raw values."""
+    """One displayable part of a submitted item: the value of a column, or one message of a chat.
+
+    Attributes:
+        name: The column's name, or the role of the message's author.
+        text: The value with invisible characters spelled out, or a description of a picture or recording.
+        png: A picture, if the part is one. It is encoded here from raw pixels, so no contributor's file is passed on.
+        wav: A recording, if the part is one. It is likewise encoded from raw samples.
+    """
 
     name: str
     text: str
@@ -31,7 +38,11 @@ class Cell:
 
 
 def is_sensitive(item: ReviewedItem) -> bool:
-    """Return whether to show an item only on request: it is flagged, or was rejected, so that no check read it."""
+    """Return whether an item's content should stay hidden until the sponsor asks for it.
+
+    That is so if it is flagged, as for hate speech or personal data, or if it was rejected, so that nothing has
+    screened it.
+    """
     return bool(item.flags) or item.state is ItemState.REJECTED
 
 
@@ -50,13 +61,13 @@ def remarks(item: ReviewedItem) -> list[str]:
 
 
 def item_cells(item: ReviewedItem) -> list[Cell]:
-    """Return the parts of an item, followed by the original of each part that the sponsor has corrected."""
+    """Return the displayable parts of a reviewed item, and then the original of each corrected part."""
     originals = {f"{each.column} before the correction": each.original for each in item.check.corrections}
     return [*cells(item.row or {}), *cells(originals)]
 
 
 def cells(row: Row) -> Iterator[Cell]:
-    """Yield the parts of an item. Texts are complete."""
+    """Yield a displayable `Cell` for each column of a row, and for each message of a chat. Texts are not shortened."""
     for column, value in row.items():
         name = escape_invisible(column)
         match value:

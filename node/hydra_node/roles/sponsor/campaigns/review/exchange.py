@@ -1,12 +1,13 @@
-"""Carry votes from a hosted network's page to a sponsor, and the sponsor's decisions back (protocol `listening/1`).
+"""Carry votes on recordings from a host's page to the sponsor, and the sponsor's decisions back.
 
 The sponsor always asks, since it may be offline for long. It finds the page in the DHT. Any member can advertise itself
 there, so the sponsor believes only a peer of the host, and the page answers only a peer of the campaign's sponsor. The
 handshake has proved whose peer each side is; see `p2p.admission`.
 
-A request says up to which mark the sponsor has the votes, and the response has all votes of each submission that has
-changed since. A discarded vote thus disappears at the sponsor too. The response also has a digest of the decisions that
-the page knows. If that differs from the sponsor's, the next request carries all decisions.
+Whenever a submission's votes change, it gets a higher *mark*. A request says up to which mark the sponsor has the
+votes, and the response has all votes of each submission that has changed since. A discarded vote thus disappears at the
+sponsor too. The response also has a digest of the decisions that the page knows. If that differs from the sponsor's,
+the next request carries all decisions.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ from hydra_node.roles.sponsor.campaigns.review.votes import count_votes
 
 PROTOCOL = "listening/1"
 PAGE = Cid.of(Multicodec.RAW, PROTOCOL.encode())
-"""What the page claims to provide, so that sponsors find it."""
+"""A made-up CID that the host's page advertises in the DHT, so that sponsors can find the page's peer."""
 _SUBMISSIONS_AT_ONCE = 512
 _Integer = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 _Request = tuple[_Integer, _Integer]  # the campaign, and the mark up to which the sponsor has its votes
@@ -44,7 +45,10 @@ _log = logging.getLogger(__name__)
 
 
 async def serve_votes(host: Host, history: EventStore, ledger: ReviewLedger) -> None:
-    """Answer `exchange_votes` as the host's page, for as long as the node runs."""
+    """On the host's page, start answering sponsors' requests for votes on recordings, and accepting their decisions.
+
+    This returns at once. The handler stays registered for as long as the node runs. Sponsors call `exchange_votes`.
+    """
     serving = HandlerThreads(PROTOCOL, host.node.subnet, threads=1)
     digests: dict[int, bytes] = {}
 
@@ -71,7 +75,11 @@ async def serve_votes(host: Host, history: EventStore, ledger: ReviewLedger) -> 
 
 
 async def exchange_votes(host: Host, ledger: ReviewLedger, campaign: int) -> bool:
-    """As a campaign's sponsor, fetch the new votes and hand over the decisions. Return whether the page was reached."""
+    """As a campaign's sponsor, fetch new votes on recordings from the host's page, and send it the sponsor's decisions.
+
+    Returns:
+        Whether the page was reached.
+    """
     decisions = await asyncio.to_thread(_read_decisions, ledger, campaign)
 
     async def ask(peer: PeerId, payload: bytes = b"") -> Message:

@@ -1,4 +1,7 @@
-"""Bring a ledger up to date with a campaign: its submissions, their checks, their payloads and the final scores.
+"""Bring a review's database up to date with a campaign: its submissions, their checks, their data and the final scores.
+
+A *check* is one validator's provisional verdict on a submission, which is available long before the final scores. A
+*payload* is the file with a submission's items.
 
 Each step adds only what is new, and can be repeated or interrupted at any point. A command and the background node may
 therefore run the same steps at once.
@@ -56,7 +59,7 @@ async def repeat_update(update: Callable[[], Awaitable[object]], is_over: Callab
 
 
 def delivery_of(client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy) -> Delivery:
-    """Return the description of a campaign whose data this node stores."""
+    """Return the `Delivery` that reads a campaign's submissions from the data directory of the node `host`."""
     prompted = policy.prompts.columns if policy.prompts else ()
     return Delivery(
         campaign, opening_event(client.history, campaign).sponsor, str(host.directory), policy.columns, prompted
@@ -64,7 +67,11 @@ def delivery_of(client: ChainClient, host: Host, campaign: int, policy: Campaign
 
 
 async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, ledger: ReviewLedger) -> None:
-    """Add a campaign's new submissions and withdrawals, and the checks that reachable validators have of them."""
+    """Record a campaign's new submissions and withdrawals in the review, with validators' early verdicts.
+
+    Verdicts are fetched from whichever validators can be reached. The submitted data itself is left to
+    `store_payloads`.
+    """
     campaign = delivery.campaign
     await asyncio.to_thread(ledger.add_delivery, delivery)
     unchecked = await asyncio.to_thread(add_submissions, ledger, client.history, campaign)
@@ -75,7 +82,11 @@ async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, le
 
 
 def add_submissions(ledger: ReviewLedger, history: EventStore, campaign: int) -> list[int]:
-    """Add what the chain says about a campaign's submissions, and return the IDs of those that lack a check."""
+    """Record a campaign's revealed and withdrawn submissions from the chain's events in the review's database.
+
+    Returns:
+        The IDs of the submissions on which no validator's verdict has arrived yet.
+    """
     revealed = history.find(Revealed, job_id=campaign)
     withdrawn = {event.submission_id for event in history.find(Revoked, job_id=campaign)}
     with ledger.writing() as database:
@@ -100,7 +111,7 @@ def add_submissions(ledger: ReviewLedger, history: EventStore, campaign: int) ->
 
 
 def add_checks(ledger: ReviewLedger, checks: Sequence[CheckedSubmission]) -> None:
-    """Add a validator's checks of submissions that the ledger has."""
+    """Record a validator's provisional verdicts on submissions and their items in the review's database."""
     with ledger.writing() as database:
         for check in checks:
             database.execute("UPDATE submissions SET is_checked = 1 WHERE submission = ?", (check.id,))
@@ -113,7 +124,10 @@ def add_checks(ledger: ReviewLedger, checks: Sequence[CheckedSubmission]) -> Non
 
 
 def update_doubts(ledger: ReviewLedger, campaign: int) -> None:
-    """Compute the doubt about all of a campaign's clips if one is new, since a doubt compares a clip with others."""
+    """Recompute how likely each of a campaign's recordings is to be faulty, if any still lacks that score.
+
+    All scores are recomputed, because each compares a recording with the others.
+    """
     clips = "FROM reviewed WHERE campaign = ? AND clip NOT NULL AND NOT is_withdrawn"
     if not ledger.read(f"SELECT 1 {clips} AND doubt IS NULL LIMIT 1", campaign):
         return
@@ -126,7 +140,7 @@ def update_doubts(ledger: ReviewLedger, campaign: int) -> None:
 
 
 def add_scores(ledger: ReviewLedger, campaign: int, scores: Scores) -> None:
-    """Add a campaign's final scores. A submission or an item that they do not list is rejected."""
+    """Record a campaign's final scores and pay in the review's database. What they do not list is rejected."""
     names = dict(enumerate(scores.reasons))
     with ledger.writing() as database:
         database.execute("UPDATE submissions SET paid_wei = '0' WHERE campaign = ?", (campaign,))
@@ -142,10 +156,11 @@ def add_scores(ledger: ReviewLedger, campaign: int, scores: Scores) -> None:
 async def store_payloads(
     host: Host, delivery: Delivery, ledger: ReviewLedger, report: Listener, *, is_final: bool
 ) -> None:
-    """Download and pin the submissions with accepted items, one at a time, except for withdrawn ones.
+    """Download and pin the data of each submission that has accepted items, is not withdrawn, and is not stored yet.
 
     Raises:
-        HydraError: The scores are final, and a payload is unavailable. Before that, the payload is left for later.
+        HydraError: The campaign's scores are final (`is_final`), and some data is unavailable. Before that, missing
+            data is left for a later call.
     """
     missing = await asyncio.to_thread(_missing_payloads, host, ledger, delivery.campaign)
     timeout = None if is_final else FETCH_TIMEOUT
@@ -174,7 +189,7 @@ def _missing_payloads(host: Host, ledger: ReviewLedger, campaign: int) -> list[i
 
 
 def _download(host: Host, delivery: Delivery, ledger: ReviewLedger, submission: int, timeout: float | None) -> Cid:
-    """Fetch a payload and return its CID. Its accepted items are checked, since a single validator may have lied."""
+    """Fetch a submission's data and return its CID. Items are checked again, since a validator may have lied."""
     rows = ledger.read("SELECT payload, state FROM reviewed WHERE submission = ? ORDER BY item", submission)
     payload = Cid.parse(rows[0]["payload"])
     limit = items.payload_limit(items.max_bytes(delivery.columns), len(rows))

@@ -91,7 +91,7 @@ FROM submissions CROSS JOIN items USING (campaign, submission);
 
 
 class ItemState(StrEnum):
-    """Whether an item is in the dataset, and why."""
+    """Whether a submitted item is in a campaign's dataset, and why. Only kept and flagged items are."""
 
     KEPT = auto()
     # The classifier errs most on harmless texts about some groups, so removing what it flags would bias the dataset.
@@ -120,36 +120,37 @@ DROP_REASONS = tuple(each for each in ItemVerdict if each not in (ItemVerdict.KE
 
 @dataclass(frozen=True)
 class ReviewLedger:
-    """A SQLite file that threads and processes may share. Every method raises HydraError if it is damaged.
+    """The SQLite database with the checks, votes and sponsor's decisions for every item that campaigns have received.
 
-    A change is on disk when its method returns or its transaction ends.
+    There is one file for each network, which threads and processes may share. A change is on disk when its method
+    returns or its transaction ends. Every method raises HydraError if the file is damaged.
     """
 
     path: Path
 
     @classmethod
     def of(cls, home: Path, client: ChainClient) -> Self:
-        """Return the ledger of a client's deployment. It is in the home, so that it holds for every data directory."""
+        """Return the review database for the network of `client`, which all wallets in Hydra's `home` share."""
         return cls(home / "reviews" / f"{network_name(client)}.sqlite")
 
     @property
     def network(self) -> str:
-        """The name of the deployment whose campaigns this ledger holds."""
+        """The name of the chain and contracts whose campaigns this database holds. See `network_name`."""
         return self.path.stem
 
     def add_delivery(self, delivery: Delivery) -> None:
-        """Record what a campaign collects, and where its data is."""
+        """Record a campaign's columns and the folder with its data, for `delivery` to return later."""
         if delivery != self.delivery(delivery.campaign):
             row = (delivery.campaign, msgspec.json.encode(delivery))
             self.write("REPLACE INTO campaigns (campaign, delivery) VALUES (?, ?)", [row])
 
     def delivery(self, campaign: int) -> Delivery | None:
-        """Return a campaign's data, if this machine follows the campaign or has fetched it."""
+        """Return the reader of a campaign's downloaded submissions, or None if this machine has none."""
         rows = self.read("SELECT delivery FROM campaigns WHERE campaign = ?", campaign)
         return msgspec.json.decode(rows[0]["delivery"], type=Delivery) if rows else None
 
     def read(self, query: str, *values: object) -> list[sqlite3.Row]:
-        """Return the rows of an SQL query."""
+        """Run an SQL query with `values` for its placeholders, and return all rows."""
         with self._opened() as database:
             return database.execute(query, values).fetchall()
 
@@ -160,7 +161,7 @@ class ReviewLedger:
 
     @contextmanager
     def writing(self) -> Iterator[sqlite3.Connection]:
-        """Yield a connection whose statements form one transaction."""
+        """Open the database, and yield a connection whose statements form one transaction. An error rolls it back."""
         with self._opened() as database, transaction(database):
             yield database
 

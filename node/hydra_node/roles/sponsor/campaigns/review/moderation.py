@@ -23,7 +23,7 @@ _SENTENCE_END = re.compile(r"(?<=[.!?])\s+|\n\s*\n")
 
 
 class Harm(NamedTuple):
-    """A text gets the `flag` if the probability of the model's `label` exceeds the `threshold`."""
+    """A kind of harmful text. A text gets the `flag` if the probability of its `label` exceeds `threshold`."""
 
     flag: str
     label: str
@@ -36,14 +36,18 @@ HARMS = (Harm("hate speech", "identity_hate", 0.4), Harm("threat", "threat", 0.5
 
 @dataclass(frozen=True)
 class Moderator:
-    """A multi-label classifier and its tokenizer."""
+    """Flags hate speech and threats in English texts, with a pretrained multi-label classifier. See `load`."""
 
     model: Any
     tokenizer: Any
 
     @classmethod
     def load(cls, source: str, note: Note) -> Self:
-        """Load a model from a folder or the hub. Raises UnsupportedModelError."""
+        """Load the classifier from a folder or from the Hugging Face Hub, and pass the download's progress to `note`.
+
+        Raises:
+            UnsupportedModelError: The model is unavailable, or lacks the labels or the vocabulary.
+        """
         folder, _ = locate(source, note)
         with library_errors(f"load {source}"):
             classifier = transformers.AutoModelForSequenceClassification
@@ -58,7 +62,10 @@ class Moderator:
         return cls(model.eval(), tokenizer)
 
     def flag(self, texts: Sequence[str]) -> list[set[str]]:
-        """Return each text's flags. A text of any length is read in full, and its worst passage counts."""
+        """Return for each text the set of harms that were found in it: "hate speech", "threat", both or neither.
+
+        A text of any length is read in full, in short passages, and its worst passage counts.
+        """
         passages = [(owner, tokens) for owner, text in enumerate(texts) for tokens in self._passages(text)]
         passages.sort(key=lambda passage: len(passage[1]))  # so that a batch has little padding
         flags: list[set[str]] = [set() for _ in texts]

@@ -1,4 +1,7 @@
-"""Run the advisory checks on a campaign's accepted items. Each item is read once, and an interrupted run resumes."""
+"""Search a campaign's accepted items for personal data and hate speech, and record the findings for the sponsor.
+
+The findings affect no pay. Each item is read once, and an interrupted run resumes.
+"""
 
 import asyncio
 import sqlite3
@@ -21,7 +24,10 @@ from hydra_node.system.terminal import pluralize
 
 
 class ScreeningKind(StrEnum):
-    """An advisory check. Its value names the column of the ledger that holds its flags."""
+    """What submitted texts are searched for: personal data, or hate speech and threats (moderation).
+
+    The value is the name of the column in the review's database that holds the findings.
+    """
 
     PERSONAL_DATA = auto()
     MODERATION = auto()
@@ -38,11 +44,14 @@ _WAYS_ON = (
 )
 
 Check = Callable[[Sequence[str]], Sequence[Iterable[str]]]
-"""Returns the flags of each text."""
+"""A function that takes texts, and returns for each of them the names of what it has found there."""
 
 
 def unscreened(delivery: Delivery, ledger: ReviewLedger, screen: ScreeningKind) -> list[sqlite3.Row]:
-    """Return the `submission`, `payload` and `item` of the stored items that a screen applies to and has not read."""
+    """Return the downloaded items of a campaign that have not been searched yet for personal data or for hate speech.
+
+    `screen` chooses between the two. Each row has the columns `submission`, `payload` and `item`.
+    """
     has_names = any(column.kind == "category" and column.role != "label" for column in delivery.columns)
     applies = delivery.has_texts or (has_names and screen is ScreeningKind.PERSONAL_DATA)
     if not applies:
@@ -54,7 +63,14 @@ def unscreened(delivery: Delivery, ledger: ReviewLedger, screen: ScreeningKind) 
 
 @dataclass(frozen=True)
 class Screening:
-    """The checks of one delivery. `model` is the moderation model: "" for the default, a folder, or NO_MODEL."""
+    """Searches the texts that one campaign has received for personal data and hate speech, and stores the findings.
+
+    Attributes:
+        delivery: Reads the campaign's items.
+        ledger: The review's database, which receives the findings.
+        model: The classifier for hate speech: "" for the default, a folder, or "none" to skip that search.
+        report: Receives the progress and warnings.
+    """
 
     delivery: Delivery
     ledger: ReviewLedger
@@ -62,7 +78,11 @@ class Screening:
     report: Listener
 
     async def run(self) -> None:
-        """Flag the items that have not been read yet. Raises HydraError if that needs a model that is unavailable."""
+        """Search the items that have not been searched yet, and record what is found.
+
+        Raises:
+            HydraError: The classifier for hate speech is needed, but unavailable.
+        """
         await self._screen(ScreeningKind.PERSONAL_DATA, lambda: _find_personal_data)
         if not self.delivery.has_texts:
             return

@@ -1,4 +1,4 @@
-"""Browse a campaign's submissions, and decide what its dataset holds."""
+"""Browse a campaign's submissions, decide what its dataset holds, and list the items that those decisions leave."""
 
 import csv
 import hashlib
@@ -39,10 +39,13 @@ _LISTED = "campaign = ? AND NOT is_withdrawn AND (is_checked OR paid_wei NOT NUL
 
 @dataclass(frozen=True, kw_only=True)
 class ReviewedSubmission:
-    """One submission. `kept`, `flagged`, `withheld`, `dropped` and `rejected` count its items by state.
+    """A summary of one submission in a sponsor's review of a campaign.
+
+    `kept`, `flagged`, `withheld`, `dropped` and `rejected` count its items by state; see `ReviewedItem.state`.
 
     Attributes:
         number: The submission's place in the campaign, from 1.
+        contributor: The address of the account that has submitted it.
         paid_wei: The submission's pay, which is 0 until the campaign has ended.
         unchecked: How many of its items validators accepted without the means to judge them.
         reasons: Why validators rejected it or some of its items.
@@ -133,11 +136,11 @@ class Review:
     _is_hosted: bool = field(default=False, repr=False)
 
     def name_of(self, account: str) -> str:
-        """Return who is behind an account, if the sponsor is the owner of a hosted network, and otherwise ""."""
+        """Return the name of the person with this address, or "". Only a hosted network's owner learns names."""
         return self._names.get(account, "")
 
     def label_of(self, account: str) -> str:
-        """Return a contributor's name, or else the pseudonym on a hosted network, or else the address."""
+        """Return a contributor's name if known, else a pseudonym on a hosted network, else the address."""
         return self.name_of(account) or (pseudonym(self._ledger.network, account) if self._is_hosted else account)
 
     def totals(self) -> dict[str, int]:
@@ -148,7 +151,7 @@ class Review:
         return dict.fromkeys(map(str, ItemState), 0) | dict(map(tuple, by_state)) | {"submissions": submissions}
 
     def submissions(self, *, start: int = 0, count: int | None = None) -> list[ReviewedSubmission]:
-        """Return the submissions, except withdrawn ones: all or at most `count`, after skipping `start`."""
+        """Return summaries of the submissions that are not withdrawn: all or at most `count`, skipping `start`."""
         _check_page(start, count or 0)
         page = f"SELECT submission FROM submissions WHERE {_LISTED} ORDER BY submission LIMIT ? OFFSET ?"
         query = f"SELECT * FROM reviewed WHERE submission IN ({page}) ORDER BY submission"
@@ -156,15 +159,16 @@ class Review:
         return [_summarize(list(group)) for _, group in groupby(rows, itemgetter("submission"))]
 
     def submission(self, number: int) -> ReviewedSubmission:
-        """Return the submission with this place in the campaign."""
+        """Return the summary of one submission, given its number within the campaign, which starts at 1."""
         return _summarize(self._rows(number))
 
     def items(
         self, submission: int | None = None, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
     ) -> list[ReviewedItem]:
-        """Return at most `count` items after skipping `start`, either in any state or in one `state`.
+        """Return a page of submitted items with their content and checks: at most `count`, after skipping `start`.
 
-        The items of a `submission` come in their order. Without one, the most doubted of the whole campaign come first.
+        With the number of a `submission`, its items come in their order. Without one, the most suspicious items of the
+        whole campaign come first. A `state`, such as "flagged", selects only the items in that state.
         """
         if state not in (None, *ItemState):
             raise HydraError(f"there is no state {state!r}", expected=", ".join(ItemState))
@@ -179,7 +183,10 @@ class Review:
         return [self._describe(row, read(row["payload"])[row["item"]] if row["is_stored"] else None) for row in rows]
 
     def people(self) -> list[ReviewedPerson]:
-        """Return what each person has submitted and checked, for example to pay for it. A person is an invitation."""
+        """Return how much each person has submitted and how many recordings each has checked.
+
+        People are told apart by their invitation or, if they have none, by their account.
+        """
         query = f"""SELECT invitation, max(contributor),
             sum(submitted), sum(kept), round(total(seconds), 1), sum(votes) FROM (
             SELECT invitation, contributor, 1 AS submitted, state IN (?, ?) AS kept, 0 AS votes,
@@ -195,15 +202,21 @@ class Review:
         return people
 
     def groups(self) -> list[tuple[str, int, float]]:
-        """Return each class and other category, as submitted, with its items and seconds in the dataset so far."""
+        """Count the dataset's items so far by class and by other categories, such as the dialect, largest group first.
+
+        Returns:
+            For each group, its name such as "dialect: coast", its number of items, and the seconds of its recordings.
+            Corrections of labels are not taken into account.
+        """
         query = f"""SELECT value, count(*), round(total(json_extract(clip, '$.seconds')), 1)
             FROM reviewed, json_each(groups) WHERE state IN (?, ?) AND {_LISTED} GROUP BY value ORDER BY 2 DESC"""
         return list(map(tuple, self._ledger.read(query, *IN_DATASET, self._delivery.campaign)))
 
     def write_sheet(self, out: str | Path) -> None:
-        """Write the result of `people` to the new CSV file `out`. It undoes the pseudonyms, so do not publish it.
+        """Write a new CSV file that says what each person has submitted and checked. See `people`.
 
-        On a hosted network, where nobody is paid at an address, the file has no `invitation` and no `contributor`.
+        The file undoes the dataset's pseudonyms, so do not publish it. On a hosted network, where nobody is paid at an
+        address, it has no `invitation` and no `contributor`.
         """
         omitted = ("invitation", "contributor") if self._is_hosted else ()
         columns = [column.name for column in fields(ReviewedPerson) if column.name not in omitted]
@@ -225,7 +238,10 @@ class Review:
             self._decide(submission, items, "decision", reason)
 
     def restore(self, submission: int, items: Iterable[int] | None = None) -> None:
-        """Keep flagged, withheld or dropped `items`. Without `items`, only undo the drop of the submission."""
+        """Keep flagged, withheld or dropped `items` of a submission in the dataset, given by index.
+
+        Without `items`, this only undoes a `drop` of the whole submission.
+        """
         if items is None:
             self._decide_all(submission, None)
         elif self.submission(submission).is_dropped:
@@ -332,13 +348,16 @@ def _summarize(rows: Sequence[sqlite3.Row]) -> ReviewedSubmission:
 def apply_review(
     ledger: ReviewLedger, campaign: int, submissions: Container[int], empty: Manifest
 ) -> tuple[Manifest, Counter[str]]:
-    """Return the manifest of the kept and the flagged items, and how many others were left out for each reason.
+    """List the items that a campaign's review keeps for its dataset, and count those that it leaves out.
 
     Args:
-        ledger: The campaign's review.
-        campaign: The campaign's number.
+        ledger: The database with the campaign's review.
+        campaign: The campaign's ID.
         submissions: The IDs of the submissions to consider. Others may arrive meanwhile, and are not screened yet.
-        empty: The manifest to fill with entries.
+        empty: The dataset's manifest, still without any submission.
+
+    Returns:
+        A copy of the manifest with the kept and the flagged items, and the number of omitted items for each reason.
     """
     left_out: Counter[str] = Counter()
     entries = []
@@ -362,7 +381,7 @@ def apply_review(
 
 
 def row_check(row: sqlite3.Row) -> RowCheck:
-    """Return the checks of an item, given its row in the ledger's view `reviewed`."""
+    """Extract an item's votes, doubt score and corrections from its `row` in the database view `reviewed`."""
     corrections = msgspec.json.decode(row["corrections"] or "[]", type=tuple[Correction, ...])
     tally = (row["votes_for"], row["votes_against"])
     return RowCheck(row["item"], CheckResult(row["result"]), *tally, row["doubt"], row["fault"] or "", corrections)

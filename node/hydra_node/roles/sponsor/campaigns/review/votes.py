@@ -18,7 +18,7 @@ from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.campaigns.review.ledger import AGREEING_VOTES, UNDECIDED, ItemVerdict, ReviewLedger
 
 DOUBTFUL = 0.5
-"""The doubt from which a clip is heard before the others."""
+"""The doubt, on a scale from 0 to 1, from which a recording is given to listeners before the others."""
 RANDOM_EVERY = 4
 """Every so many clips of a listener come from the random order, so that the sample grows even while doubts remain."""
 RESERVED_SECONDS = 300
@@ -45,14 +45,20 @@ WHERE submission = ?"""
 
 
 class ClipListener(NamedTuple):
-    """The `account` of a person who listens in a `campaign`."""
+    """A person who checks other people's recordings, given by the ID of the `campaign` and the person's `account`."""
 
     campaign: int
     account: str
 
 
 class AssignedClip(NamedTuple):
-    """The `item` with this index in a `payload`, and the `ticket` with which its listener can vote on it."""
+    """A recording that a listener has been given to check.
+
+    Attributes:
+        ticket: A random text that the listener sends back with the vote. It does not reveal who has recorded the clip.
+        payload: The CID of the submission's data.
+        item: The index of the recording in that submission.
+    """
 
     ticket: str
     payload: str
@@ -60,7 +66,9 @@ class AssignedClip(NamedTuple):
 
 
 def assign_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | None:
-    """Return the clip that a listener holds, or else give it another person's. Return None if none needs its vote.
+    """Give a listener another person's recording to check, or return None if no recording needs this listener's vote.
+
+    A listener who has not yet voted on the last recording gets that one again.
 
     Raises:
         HydraError: The listener has heard or skipped too many clips within a day.
@@ -109,7 +117,7 @@ def cast_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str, verdict
 
 
 def discard_votes(ledger: ReviewLedger, account: str) -> None:
-    """Delete all votes of the listener with this account. The clips that they have decided are heard again."""
+    """Delete all of one person's votes on recordings. Other listeners are then asked about those again."""
     with ledger.writing() as database:
         rows = database.execute("SELECT submission FROM votes WHERE listener = ?", (account,)).fetchall()
         database.execute("DELETE FROM votes WHERE listener = ?", (account,))
@@ -117,7 +125,10 @@ def discard_votes(ledger: ReviewLedger, account: str) -> None:
 
 
 def count_votes(database: sqlite3.Connection, submissions: Iterable[int]) -> None:
-    """Tally the submissions whose votes this transaction has changed, and mark them for the `exchange`."""
+    """Recount the votes for and against each recording of these submissions, inside the caller's database transaction.
+
+    The submissions are also marked as changed, so that `exchange_votes` sends their votes to the sponsor.
+    """
     for submission in submissions:
         database.execute(_TALLY, (submission,))
         # The time keeps the marks growing even if the ledger is lost, and the maximum even if the clock is set back.

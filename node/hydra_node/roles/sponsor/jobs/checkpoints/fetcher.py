@@ -1,7 +1,7 @@
-"""Download a running job's checkpoints from the journals that its validators serve to anybody.
+"""Download a running job's checkpoints from its validators, which keep recent training states and the steps since.
 
-Only certified steps are taken, for which the sponsor already owes the pay. A state counts only if it has the digest
-that the chain names, so a validator can withhold a checkpoint, but cannot forge one.
+Only steps that validators have signed (*certified*) are taken, for which the sponsor already owes the pay. A state
+counts only if it has the digest that the chain names, so a validator can withhold a checkpoint, but cannot forge one.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ STATUS_SECONDS = 5.0  # for validators to say which states they have
 
 
 def next_due(latest: int, spacing: int) -> int:
-    """Return the step from which another checkpoint is wanted, given the step of the `latest`."""
+    """Return the step at which the next checkpoint is wanted, given the `latest` and the intended `spacing`."""
     # Rounded to the nearest, or a validator could use up early stopping's patience with neighboring steps.
     intervals_done = (latest + spacing // 2) // spacing
     return (intervals_done + 1) * spacing
@@ -56,7 +56,17 @@ def steps_to_try(due: int, head: int, saved: Collection[int], *, spacing: int, i
 
 @dataclass
 class CheckpointFetcher:
-    """Adds the states of job `number` to those that are `kept`. The job's program must be this machine's own."""
+    """Downloads checkpoints of a running job from its validators, and saves them on the sponsor's machine.
+
+    Rebuilding a checkpoint loads the job's model outside a sandbox, so this machine must have planned the job.
+
+    Attributes:
+        client: Reads the chain.
+        host: The sponsor's peer-to-peer node.
+        number: The job's ID.
+        spec: The job's definition.
+        kept: The folder that receives the checkpoints.
+    """
 
     client: ChainClient
     host: Host
@@ -66,12 +76,12 @@ class CheckpointFetcher:
     _was_stalled: bool = False
 
     async def fetch_next(self, head: CertifiedHead, spacing: int, *, is_over: bool) -> bool:
-        """Keep the next checkpoint up to `head`, if one is due, and return False if it was looked for in vain.
+        """Download and save the next checkpoint if one is due. Return False if no validator delivered it.
 
         Args:
-            head: The job's certificates.
+            head: The job's certified head, which is the last step that validators have signed, with its digests.
             spacing: The intended steps between checkpoints.
-            is_over: Whether training has ended, so that the head itself is wanted too.
+            is_over: Whether training has ended, so that the last certified step is wanted too.
         """
         latest = max(self.kept.steps(), default=0)
         due = next_due(latest, spacing)

@@ -1,4 +1,4 @@
-"""What the sponsor's machine keeps of one run: its checkpoints, its curve, and whether it should stop early.
+"""The folder in which the sponsor's machine keeps one training run's checkpoints, validation results and settings.
 
 A command and the background node may both follow a job, and either may be killed. So all of their state is here.
 """
@@ -26,7 +26,7 @@ FREE_DISK_SHARE = 0.1
 
 
 class RunTask(StrEnum):
-    """Work on a run that only one process may do at a time."""
+    """A task in following a training job that only one process may do at a time. See `RunFolder.lock`."""
 
     FETCHING = auto()
     MEASURING = auto()
@@ -35,20 +35,24 @@ class RunTask(StrEnum):
 
 @dataclass(frozen=True)
 class RunFolder:
-    """The folder that holds a run's `checkpoints`. It is created by the first write."""
+    """The folder with one training run's checkpoints, its validation results, and whether it may stop early.
+
+    The folder is created by the first write.
+    """
 
     checkpoints: KeptCheckpoints
 
     @classmethod
     def of_job(cls, home: Path, client: ChainClient, number: int) -> Self:
-        """Return the folder of a paid job. Blocking."""
+        """Return the folder in Hydra's `home` with the checkpoints of the paid job `number`. Blocking."""
         return cls(KeptCheckpoints.of_job(home, client, number))
 
     def curve(self) -> ValidationCurve:
-        """Return what has been measured so far."""
+        """Read the run's validation results so far, one point for each checkpoint that has been scored."""
         return load_record(self._file("curve.json"), ValidationCurve) or ValidationCurve()
 
     def save_curve(self, curve: ValidationCurve) -> None:
+        """Replace the run's saved validation results."""
         save_record(self._file("curve.json"), curve)
 
     def stops_early(self) -> bool:
@@ -56,6 +60,7 @@ class RunFolder:
         return load_record(self._file("early-stopping.json"), bool) is not False
 
     def set_early_stopping(self, is_wanted: bool) -> None:
+        """Record whether the job may be canceled once its validation results no longer improve."""
         save_record(self._file("early-stopping.json"), is_wanted)
 
     def has_named_model(self) -> bool:
@@ -63,17 +68,24 @@ class RunFolder:
         return self._file("named-model.json").exists()
 
     def set_named_model(self) -> None:
+        """Record that the sponsor has named the model, so that the baseline is never exported in its place."""
         save_record(self._file("named-model.json"), True)
 
     def unmeasured(self, spec: TrainingSpec) -> list[int]:
-        """Return the steps of the checkpoints that the curve lacks, with step 0, in ascending order."""
+        """Return the steps of the checkpoints that have not been scored on the held-out rows yet, in ascending order.
+
+        Step 0, the untrained model, counts as a checkpoint. The list is empty if the job holds out no rows.
+        """
         if not spec.validation_split:
             return []
         measured = {point.step for point in self.curve().points}
         return [step for step in (0, *self.checkpoints.steps()) if step not in measured]
 
     def capacity(self, spec: TrainingSpec) -> int:
-        """Return how many checkpoints may be kept. The folder must exist."""
+        """Return how many of the job's checkpoints this folder may hold, given their size and the free disk space.
+
+        The folder must exist.
+        """
         free = shutil.disk_usage(self.checkpoints.folder).free
         fitting = int(min(MAX_CHECKPOINT_BYTES, FREE_DISK_SHARE * free) // checkpoint_bytes(spec))
         return max(MIN_CHECKPOINTS, min(fitting, MAX_CHECKPOINTS))
@@ -89,7 +101,10 @@ class RunFolder:
             self.checkpoints.delete(step)
 
     def lock(self, task: RunTask) -> BaseAsyncFileLock:
-        """Wait until nobody else does a task. The system releases the turn of a process that is killed."""
+        """Return a file lock for `async with`, which waits until no other process is doing this `task` for the run.
+
+        The operating system releases the lock of a process that is killed.
+        """
         filesystem.private_directory(self.checkpoints.folder)
         return AsyncFileLock(self._file(f"{task}.lock"), run_in_executor=False)
 

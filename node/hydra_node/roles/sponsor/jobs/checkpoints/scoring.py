@@ -1,4 +1,4 @@
-"""Add the checkpoints that this machine has kept of a paid job to the job's validation curve."""
+"""Score a paid job's downloaded checkpoints on its held-out rows, and add the results to its validation curve."""
 
 import logging
 from collections.abc import Callable
@@ -24,7 +24,10 @@ _log = logging.getLogger(__name__)
 
 
 def load_scorer(ipfs: IpfsClient, spec: TrainingSpec, validation: Validation) -> CheckpointScorer:
-    """Load a job's model and open its validation samples. Blocking. Arguments and errors: see `complete_curve`."""
+    """Load a job's model and its held-out samples, and return the object that scores checkpoints on them. Blocking.
+
+    `complete_curve` describes the arguments and the errors.
+    """
     threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
     model = profiler.build_model_within_memory(open_program(ipfs, spec), vectors=STATE_VECTORS + 1, threads=threads)
     return CheckpointScorer.of(ipfs, model, validation)
@@ -39,14 +42,14 @@ async def complete_curve(
     *,
     kept_scorer: Callable[[], CheckpointScorer] | None = None,
 ) -> None:
-    """Measure what a paid job's curve lacks, and save it point by point.
+    """Score each of a paid job's checkpoints that has no validation result yet, and save the results one by one.
 
     Args:
-        ipfs: Provides the job's program and samples.
-        spec: The job.
-        folder: Holds its checkpoints and its curve.
-        validation: What its plan has prepared, if this machine has planned it.
-        published: The step and the CID of the model that a final round has named, if there is one.
+        ipfs: Provides the job's model and samples.
+        spec: The job's definition.
+        folder: Holds the job's checkpoints and results.
+        validation: The held-out rows and the baseline from the job's plan.
+        published: The step and the CID of the final model that validators have published, which is then scored too.
         kept_scorer: Returns a scorer that the caller keeps loaded. By default, the model is loaded for this call only.
 
     Raises:

@@ -41,8 +41,16 @@ _log = logging.getLogger(__name__)
 
 
 def should_cancel(curve: ValidationCurve, head: CertifiedHead, *, steps: int, segment: int) -> bool:
-    """Return whether early stopping should cancel a job of `steps` steps, which are certified `segment` at a time."""
-    # Trainers work ahead of the head. If that reaches the end, the notice would delay the refund and save nothing.
+    """Return whether to stop a job early: it has stopped improving, and canceling would save steps.
+
+    Args:
+        curve: The job's validation results.
+        head: The job's certified head, which is the last step that validators have signed.
+        steps: The job's planned steps.
+        segment: How many steps validators sign at a time.
+    """
+    # Trainers work ahead of the certified steps. If they can already reach the end, canceling would only delay the
+    # refund.
     return curve.has_plateaued and head.step_limit(segment) < steps
 
 
@@ -63,7 +71,19 @@ def ends_soon(certified: Sequence[tuple[int, int]], *, steps: int, notice_second
 
 @dataclass(frozen=True)
 class CurveTracker:
-    """Follows job `number`, whose `segment` has so many steps. Its caller must keep refreshing the chain's history."""
+    """Downloads and scores a running job's checkpoints for its sponsor, and cancels it once it stops improving.
+
+    Create it with `of`. The caller must keep refreshing the chain's events.
+
+    Attributes:
+        client: Reads the chain. Canceling needs the sponsor's wallet.
+        host: The sponsor's peer-to-peer node.
+        number: The job's ID.
+        spec: The job's definition.
+        segment: How many steps validators sign at a time.
+        own: The held-out rows and the baseline from the job's plan.
+        folder: Holds the checkpoints and their results.
+    """
 
     client: ChainClient
     host: Host
@@ -75,7 +95,7 @@ class CurveTracker:
 
     @classmethod
     def of(cls, client: ChainClient, host: Host, home: Path, number: int) -> Self | None:
-        """Return a tracker, unless the job has ended or another machine has planned it. Blocking."""
+        """Return a tracker for job `number`, or None if it has ended or another machine has planned it. Blocking."""
         client.history.refresh()
         # A stranger's program is never run unasked.
         own = load_own_job(home, opening_event(client.history, number).terms.spec_hash)
@@ -85,7 +105,10 @@ class CurveTracker:
         return cls(client, host, number, spec, segment_steps(spec, terms), own, RunFolder.of_job(home, client, number))
 
     async def run(self, report: Listener) -> None:
-        """Work until the job has ended. Failures are reported, and the work is tried again."""
+        """Download checkpoints, score them and stop early if that is due, until the job has ended.
+
+        Failures are retried, and reported if they persist.
+        """
         await race(
             self._repeat(self._fetch, "keep a checkpoint", report),
             self._repeat(self._measure, "measure a checkpoint", report),
@@ -100,7 +123,7 @@ class CurveTracker:
 
     @property
     def knows_best(self) -> bool:
-        """Whether no better checkpoint is expected, although the job may not be settled for a long time."""
+        """Whether training is over and all checkpoints are scored, so that the best one can be exported."""
         head = certified_head_of(self.client.history, self.number)
         is_closing = self.client.history.find(RoundOpened, job_id=self.number, closing=True)
         has_last = head.step in self.folder.checkpoints.steps() and (head.step == self.spec.steps or bool(is_closing))
