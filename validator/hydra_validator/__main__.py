@@ -1,4 +1,4 @@
-"""`python -m hydra_validator`."""
+"""Run the `hydra-validator` command as `python -m hydra_validator`."""
 
 from hydra_node.system.allocator import without_garbage_collection
 

@@ -1,4 +1,4 @@
-"""Run a validator, or check a result, from Python."""
+"""The Python API of the validator: start a validator with `run`, or recompute a job's result with `verify`."""
 
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
@@ -27,7 +27,10 @@ from hydra_validator.validator import Validator
 
 @dataclass(frozen=True, kw_only=True)
 class ValidatorOptions(Options):
-    """What a validator stakes, risks and asks for its work. Amounts are tokens, such as 400 or "0.5 USDC"."""
+    """The settings of a validator: its stake, its limits on risk, and the lowest pay for which it accepts a job.
+
+    Amounts are tokens, such as 400 or "0.5 USDC".
+    """
 
     stake: Amount = ""
     """Top up the validator stake to this amount first."""
@@ -52,12 +55,16 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
 
     Args:
         client: The client that holds the validator's wallet and receives its events.
-        agent_class: A subclass that replaces the validator's conduct in each job.
+        agent_class: A subclass of `JobAgent` that replaces how the validator acts in each job, as the demo's cheats do.
         **given: Fields of `ValidatorOptions`, such as `stake=400`.
+
+    Returns:
+        The running operation. Cancel it to stop the validator.
     """
     options = ValidatorOptions(**given)
     session = client.session
-    # Elsewhere, it could be drawn for a campaign's jury. A host's validator is the only one, and can decline campaigns.
+    # On a public chain, any validator can be drawn for a campaign's jury, so it needs the libraries for scoring. A
+    # host's validator is the only one of its network, and can decline campaigns.
     if session.host_key is None:
         extras.require(extras.Extra.VALIDATOR)
     node = WalletNode(session)
@@ -97,9 +104,17 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
 def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     """Recompute the latest result of a job or campaign from public data. This needs no stake or wallet.
 
+    Args:
+        client: The client whose chain and network to use.
+        job: The ID of the training job or campaign.
+        device: Where to recompute gradients: "cpu", or "opencl:N" for a GPU.
+
+    Returns:
+        Whether the result on chain is correct, and whether it is worth appealing.
+
     Raises:
-        HydraError: No round has a result yet, or it is a campaign and the validator extra is missing. A training job
-            needs no extra.
+        HydraError: No round has a result yet, or the job is a campaign and the `validator` extra is not installed. A
+            training job needs no extra.
     """
     chain = client.session.reader
 
@@ -125,7 +140,10 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
 
 
 def _checked_device(device: str) -> str:
-    """Return the name if it is valid. The CPU is tested with the first job, so that an idle validator stays small."""
+    """Return the name of a device, or raise if it is unusable.
+
+    The CPU is not tested until the first job, because the test loads libraries that an idle validator does not need.
+    """
     if device == "cpu":
         return device
     from hydra_node.compute.exact import devices

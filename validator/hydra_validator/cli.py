@@ -51,4 +51,5 @@ def verify(
 
 
 def main() -> None:
+    """Run the `hydra-validator` command with the arguments of this process."""
     entry.run(app, "hydra-validator")

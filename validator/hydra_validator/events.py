@@ -1,4 +1,4 @@
-"""What a validator tells its operator, beyond the events of `hydra_node.events`."""
+"""The events that a validator reports to its operator, in addition to those of `hydra_node.events`."""
 
 from enum import StrEnum, auto
 
@@ -6,7 +6,7 @@ from hydra_node.events import Event
 
 
 class ValidatorTopic(StrEnum):
-    """What a validator's `Notice` is about."""
+    """The topics of a validator's `Notice` events, by which programs recognize them without parsing their text."""
 
     # The validator
     MACHINE_TOO_SMALL = auto()
@@ -37,7 +37,15 @@ class ValidatorTopic(StrEnum):
 
 
 class ResultChecked(Event, frozen=True, tag="settlement"):
-    """A job's result was recomputed on request. `root` and `total_wei` come from the result on chain."""
+    """The outcome of `verify`, which recomputes the latest result of a job independently of its committee.
+
+    Attributes:
+        holds: Whether the result on chain is correct.
+        warrants_appeal: Whether the check found a reason to appeal the result.
+        check: The lowercase name of the `Opinion`, such as "holds", "false" or "unknown".
+        root: The Merkle root of the rewards in the result on chain, in hexadecimal.
+        total_wei: The sum of the rewards in the result on chain.
+    """
 
     holds: bool
     warrants_appeal: bool

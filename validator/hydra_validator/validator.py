@@ -1,4 +1,4 @@
-"""The validator service, and the independent verification of a result."""
+"""The long-running validator service, and the independent verification of a job's result."""
 
 import asyncio
 from dataclasses import dataclass
@@ -28,16 +28,20 @@ from hydra_validator.committee.policy import ValidatorPolicy
 from hydra_validator.committee.votes import proposal_of
 
 MIN_CHECK_SECONDS = 60
+"""The least time that `verify` allows for fetching a result's inputs and recomputing it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Validator:
-    """A service that sits on committees and juries, and appeals false results.
+    """A service that serves on the committees and juries of all jobs, and appeals false results.
 
     Attributes:
-        secrets: Persistent store for ballots between commit and reveal.
-        stake: Target total stake in wei; 0 leaves the stake unchanged.
-        announce: Whether to publish the host's address on chain, if it is public or the chain is local.
+        services: The chain connection, peer and sandboxes that the work on all jobs shares.
+        secrets: The store on disk that keeps a ballot between its commitment and its reveal.
+        stake: The total stake to reach at the start, in wei. 0 leaves the stake unchanged.
+        policy: Decides which jobs pay enough and which appeals are affordable. None selects the defaults.
+        agent_class: The class of which one instance handles each job.
+        announce: Whether to publish the peer's address on chain, if the address is public or the chain is local.
     """
 
     services: Services
@@ -48,12 +52,12 @@ class Validator:
     announce: bool = True
 
     async def run(self) -> None:
-        """Top up the stake, then take part in every job until canceled.
+        """Top up the stake, and then take part in every job until canceled.
 
         Raises:
-            HydraError: The wallet has no stake, or cannot afford the requested one.
+            HydraError: The wallet has no stake or cannot afford the requested one, or the chain has an error that
+                retrying cannot cure, such as another deployment.
             MachineTooSmallError: The machine is below the deployment's minimum, so nothing was staked.
-            HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
         services = self.services
         recovery = Recovery(services.host.directory, services.report)
@@ -116,7 +120,7 @@ class Validator:
 
 
 def judge_for(services: Services, job_id: int) -> Judge:
-    """Return the judge for a job's kind. Raises HydraError."""
+    """Return a new `CampaignJudge` or `TrainingJudge`, depending on the job's kind. Raises HydraError."""
     kind = lifecycle.job_state(services.watch.client.history, job_id).kind
     if kind == Kind.CAMPAIGN:
         return CampaignJudge(services, job_id)
@@ -129,7 +133,7 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
     """Recompute a job's latest result from public data, without a stake or a wallet.
 
     Returns:
-        The result's `ResultProposed` or `RoundSettled` event, and whether it holds.
+        The `ResultProposed` or `RoundSettled` event that carries the result, and this machine's opinion of the result.
 
     Raises:
         HydraError: No round has a result yet.

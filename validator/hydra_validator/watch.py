@@ -1,4 +1,8 @@
-"""A validator's view of the chain: one task follows the poller while the agents wait on conditions."""
+"""A validator's view of the chain. One task follows the chain, and all other tasks wait for conditions on it.
+
+A *reorg* replaces the latest blocks of a chain. A block is *final* once it is so deep that no reorg is expected to
+reach it. *Chain time* is the time in seconds that the contracts see, which can differ from this machine's clock.
+"""
 
 import asyncio
 import contextvars
@@ -26,13 +30,22 @@ T = TypeVar("T")
 
 
 class ChainMonitor:
-    """The deployment's event history and the chain time, kept current by `run`."""
+    """Keeps the contracts' events and the chain time current, and lets a validator's tasks wait for changes in them.
+
+    Nothing changes unless `run` is running.
+
+    Attributes:
+        client: The connection to the contracts, with the validator's wallet if it has one.
+        now: The latest chain time in seconds. It is 0 until the first poll.
+        urgent: The IDs of the jobs that need quick reactions. The chain is polled less often while this is empty.
+        is_connected: Whether the latest poll has succeeded.
+    """
 
     def __init__(self, client: ChainClient, report: Listener) -> None:
         self.client = client
-        self.now = 0  # chain time, seconds
-        self.urgent: set[int] = set()  # the jobs in which this validator has a seat, a vote or an unchecked result
-        self.is_connected = True  # whether the latest poll has succeeded
+        self.now = 0
+        self.urgent: set[int] = set()
+        self.is_connected = True
         self._report = report
         self._history = client.history
         self._seeds: dict[bytes, bytes] = {}  # by block hash
@@ -42,17 +55,25 @@ class ChainMonitor:
         self._threads = ShrinkingPool(CHAIN_THREADS, "chain")
 
     async def call(self, function: Callable[..., T], /, *args: Any) -> T:
-        """Run a blocking chain call in a pool that judges never use, so that no job can delay a vote."""
+        """Run a blocking call to the chain in a thread, and return its result.
+
+        The threads are reserved for such calls, so a job whose downloads hang cannot delay a vote.
+        """
         run = partial(contextvars.copy_context().run, function, *args)
         return await asyncio.get_running_loop().run_in_executor(self._threads, run)
 
     @property
     def turn_seconds(self) -> int:
-        """How long a validator waits for each one ranked before it to send a transaction that any of them could."""
+        """The seconds that a validator waits for each one ranked before it, when any of them could send a transaction.
+
+        Taking turns means that usually only one validator pays the gas.
+        """
         return 2 if self.client.deployment.chain_id in LOCAL_CHAINS else 30
 
     async def run(self) -> None:
-        """Follow the chain until canceled, also through RPC outages."""
+        """Follow the chain until canceled, and wake the waiting tasks after each poll. Outages are reported and
+        survived.
+        """
         updates = self.client.poller.subscribe()
         while True:
             try:
@@ -67,26 +88,35 @@ class ChainMonitor:
                 self._updated.notify_all()
 
     def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
-        """Return the matching events in chain order; with `final`, only finalized ones."""
+        """Return the contract events of a `kind` whose fields have the given `values`, in the order of the chain.
+
+        With `final`, the events of blocks that a reorg could still remove are left out.
+        """
         return self._history.find(kind, final=final, **values)
 
     def is_member(self, job_id: int) -> bool:
-        """Return whether this validator has accepted a job in its latest draw."""
+        """Return whether this validator is on a job's committee, that is, has accepted the job's latest draw."""
         draw = len(self.find(DrawRequested, job_id=job_id))
         return bool(self.find(Accepted, job_id=job_id, validator=self.client.address, draw=draw))
 
     async def until(self, probe: Callable[[], T]) -> T:
-        """Return the first truthy result of `probe`, which is called now and after each update."""
+        """Wait until `probe` returns a truthy value, and return that value.
+
+        `probe` is called now and after each poll.
+        """
         async with self._updated:
             return await self._updated.wait_for(probe)
 
     async def next_update(self) -> None:
-        """Wait until the next poll has finished, or for a tick if that comes first."""
+        """Wait until the next poll of the chain has finished, or for `TICK_SECONDS` if that comes first."""
         async with self._updated:
             await self._updated.wait()
 
     def is_final(self, time: int) -> bool:
-        """Return whether no reorg can change the chain up to a time, and the history has all of that. Blocking."""
+        """Return whether no reorg can change the chain up to a chain `time`. This blocks.
+
+        If it returns True, all events up to that time have also been fetched.
+        """
         if time <= self._final_time:
             return True
         final_time = self._finalized_time()
@@ -108,7 +138,11 @@ class ChainMonitor:
         await self.until(lambda: self.now >= timestamp)
 
     async def seed_after(self, event: ContractEvent) -> bytes:
-        """Wait for the beacon's seed that was unknown when `event` occurred. Raises SeedUnavailableError."""
+        """Wait for the first seed of the randomness beacon that nobody could know when `event` occurred, and return it.
+
+        Raises:
+            SeedUnavailableError: The seed is due, but no source has provided it for `SEED_SECONDS`.
+        """
         if event.block_hash not in self._seeds:
             await self.until_time(await self.call(beacon.seed_time, self.client, event))
             deadline = time.monotonic() + SEED_SECONDS

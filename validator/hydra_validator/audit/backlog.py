@@ -1,26 +1,29 @@
-"""Which steps a member replays, and how far it may certify meanwhile. Sans-IO; `now` is in monotonic seconds.
+"""Decide which training steps a validator replays, and how far it may certify steps while those replays are running.
+
+To *replay* is to recompute a trainer's gradient and compare it with what the trainer signed. To *certify* a step is to
+sign on chain that it is to be paid. This module does no I/O. Every `now` is in seconds of a monotonic clock.
 
 Replays run in the background, so a cheat is paid until one has finished. And a cheat is fast, since it computes
 nothing: it could have a whole job certified during the first replay, and lose only one stake.
 
-So each member limits a trainer's *exposure*: its certified pay for steps so recent that a replay of them could still
-be running. The member reckons that time from the expected draws, and not from its own. All members therefore wait
-alike for whichever of them has drawn a false contribution, and the wait tells a trainer nothing about the draws. With a
-stake of hours and steps of minutes, honest trainers do not reach the limit.
+So each committee member limits a trainer's *exposure*: its certified pay for steps so recent that a replay of them
+could still be running. The member computes that time from the expected draws, and not from its own. All members
+therefore wait alike for whichever of them has drawn a false contribution, and the wait tells a trainer nothing about
+the draws. With a stake worth hours of pay and steps of minutes, honest trainers do not reach the limit.
 
-Many identities could each stay below it, and together outrun a member until its backlog is full. So certificates also
-never run further ahead of the expected replays than a part of a backlog.
+Many identities could each stay below the limit, and together outrun a member until its backlog is full. So certificates
+also never run further ahead of the expected replays than a fraction of a backlog.
 
-`ReplaySampler` draws replays from the signed record and the member's secret, for two purposes. For *deterrence*,
-each contribution is drawn with a probability that follows its pay, and one honest member suffices. For *coverage*,
-whole steps with their sums are drawn, and the members share that work.
+`ReplaySampler` draws replays from the signed record and the member's secret, for two purposes. For *deterrence*, each
+contribution is drawn with a probability that follows its pay, and one honest member suffices. For *coverage*, whole
+steps with their sums are drawn, and the members share that work.
 
-None of this applies to the *best-effort* audits of a hosted network (`pace.is_best_effort`), where certificates wait
-for no replay. The validator replays one whole step after another. Of the steps that arrive during a replay, it keeps
-only the one with the lowest secret rank, the *candidate*, and replays that one next. If n steps arrive, each has the
-chance 1/n, whatever its position and its size. The obvious rules fail: a queue that drops steps when it is full, or a
-validator that takes the newest step, would let a trainer work out from the clock which steps are safe to falsify.
-Whole steps are drawn because they include every trainer in proportion to its work, and because only they check sums.
+None of this applies to the *best-effort* audits of a hosted network, where certificates wait for no replay. The
+validator replays one whole step after another. Of the steps that arrive during a replay, it keeps only the one with the
+lowest secret rank, the *candidate*, and replays that one next. If n steps arrive, each has the chance 1/n, whatever its
+position and its size. The obvious rules fail: a queue that drops steps when it is full, or a validator that takes the
+newest step, would let a trainer work out from the clock which steps are safe to falsify. Whole steps are drawn because
+they include every trainer in proportion to its work, and because only they check sums.
 """
 
 import hmac
@@ -37,7 +40,13 @@ from hydra_validator.audit.timing import AuditTiming
 
 
 class StepWork(NamedTuple):
-    """The zero-based `step` whose record has the digest `record`, and the `samples` of each contributor's peer."""
+    """Who computed how many samples in one training step, which is all that the draw of replays needs to know.
+
+    Attributes:
+        step: The zero-based number of the step.
+        record: The digest of the step's signed record.
+        samples: The number of samples of each contributing trainer, by peer ID.
+    """
 
     step: int
     record: bytes
@@ -45,7 +54,14 @@ class StepWork(NamedTuple):
 
 
 class Replay(NamedTuple):
-    """One contribution of a step, or the whole step if `peer` is None. The first two fields are as in `StepWork`."""
+    """A piece of training that a validator has drawn to recompute: one trainer's gradient in a step, or the whole step.
+
+    Attributes:
+        step: The zero-based number of the step.
+        record: The digest of the step's signed record.
+        peer: The peer ID of the trainer whose gradient to recompute, or None for all gradients and their sum.
+        samples: The number of samples to recompute.
+    """
 
     step: int
     record: bytes
@@ -55,11 +71,13 @@ class Replay(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ReplaySampler:
-    """One member's draws in one job.
+    """Chooses at random, and in secret, which gradients and steps of a training job one validator recomputes.
 
     Attributes:
-        tickets_share: The member's part of the committee's tickets.
-        secret: Determines all draws. A false step thus gets no second chance by crashing its replay, or the member.
+        spec: The job's spec, whose `audit_rate` is the share of whole steps that the committee recomputes.
+        terms: The job's stake and pay per sample, from which the chance for a single gradient follows.
+        tickets_share: This validator's share of the committee's votes, from 0 to 1.
+        secret: Determines all draws. A false step thus gets no second chance by crashing its replay or the validator.
     """
 
     spec: TrainingSpec
@@ -68,7 +86,7 @@ class ReplaySampler:
     secret: bytes = field(repr=False)
 
     def draw(self, work: StepWork) -> list[Replay]:
-        """Return what to replay of a step. It depends neither on the member's backlog nor on the head."""
+        """Return the parts of a step that this validator must recompute. The same step always gives the same answer."""
         drawn = [
             Replay(work.step, work.record, peer, samples)
             for peer, samples in work.samples.items()
@@ -79,13 +97,16 @@ class ReplaySampler:
         return drawn
 
     def expected_samples(self, work: StepWork) -> float:
-        """Return how many samples `draw` selects in expectation. This reveals nothing about the secret."""
+        """Return how many samples of a step `draw` selects on average. This reveals nothing about the secret."""
         deterring = sum(samples * self._contribution_rate(samples) for samples in work.samples.values())
         step_rate = deterrence.expected_replayed_steps(self.spec, self.tickets_share) / self.spec.steps
         return deterring + step_rate * sum(work.samples.values())
 
     def rank(self, record: bytes) -> float:
-        """Return the secret rank of the step with this record digest. Best-effort audits prefer the lowest."""
+        """Return a secret pseudorandom number in [0, 1) for the step whose record has this digest.
+
+        On a hosted network, the validator recomputes the step with the lowest rank among those that are waiting.
+        """
         return self._uniform(b"rank" + record)
 
     def _contribution_rate(self, samples: int) -> float:
@@ -94,7 +115,10 @@ class ReplaySampler:
         return deterrence.replay_probability(self.terms, samples)
 
     def _is_covered(self, work: StepWork) -> bool:
-        """Draw one step of the job for certain, and each of the others independently."""
+        """Return whether the whole step is drawn.
+
+        One step of the job is for certain, and each other one independently.
+        """
         steps = self.spec.steps
         covered = deterrence.expected_replayed_steps(self.spec, self.tickets_share)
         if not covered:
@@ -115,11 +139,11 @@ PACED_SHARE = 1 / 4
 
 
 class _Recent(NamedTuple):
-    """A checked step.
+    """A step that has passed its checks, with the times that limit when it may be certified.
 
     Attributes:
-        paced_until: Before this time, a member cannot be expected to have room for its draws.
-        exposed_until: By this time, a member that had drawn a part of it would have accused it.
+        paced_until: Before this time, a member cannot be expected to have room in its backlog for the step's replays.
+        exposed_until: By this time, a member that had drawn a false part of the step would have accused it.
     """
 
     work: StepWork
@@ -129,12 +153,16 @@ class _Recent(NamedTuple):
 
 
 class Backlog:
-    """One member's unfinished replays in one job. No certificate and no restart removes one.
+    """The queue of gradients that a validator has drawn to recompute in one job, and has not finished yet.
+
+    The backlog also says which steps must not be certified yet, so that a cheat cannot earn more than its stake before
+    a replay catches it. Neither a certificate nor a restart removes a replay from the queue.
 
     Attributes:
         replays: The unfinished replays, in the order in which they were drawn.
-        is_judging: Set while the member replays an accusation, which may yet stop a cheat.
-        is_best_effort: Whether a drawn step can lose its place to a later one, until its replay begins.
+        is_judging: Set while the validator replays an accusation, which may yet stop a cheat.
+        is_best_effort: Whether certificates wait for no replay, as on a hosted network. A drawn step can then lose its
+            place to a later one, until its replay begins.
     """
 
     def __init__(self, sampling: ReplaySampler, timing: AuditTiming) -> None:
@@ -155,7 +183,10 @@ class Backlog:
     # The queue
 
     def draw(self, work: StepWork) -> list[Replay]:
-        """Return what to replay of a step. Pass the result to `admit` once the step has passed its checks."""
+        """Return the parts of a step to recompute, without queuing them.
+
+        Pass them to `admit` once the step is checked.
+        """
         if not self.is_best_effort:
             return self.sampling.draw(work)
         if self._candidate and self.sampling.rank(self._candidate.record) < self.sampling.rank(work.record):
@@ -173,29 +204,41 @@ class Backlog:
         self.add(replays)
 
     def add(self, replays: Iterable[Replay]) -> None:
-        """Queue replays that no later step may replace, such as one that has crashed."""
+        """Append replays to the queue. Unlike with `admit`, no later step can take their place."""
         self.replays.extend(replays)
 
     def next_replay(self) -> Replay | None:
-        """Return what to work on. Contributions come first, because a cheat earns for as long as they wait."""
+        """Return the replay to run next, without removing it from the queue, or None if the queue is empty.
+
+        Single gradients come before whole steps, because a cheat earns for as long as they wait.
+        """
         replay = min(self.replays, key=lambda replay: replay.peer is None, default=None)
         if replay == self._candidate:  # its replay begins, so later steps compete for the next turn
             self._candidate = None
         return replay
 
     def finish(self, replay: Replay, culprits: Collection[str] = ()) -> None:
-        """Remove a replay, and all contributions of its culprits, who have only one stake to lose."""
+        """Remove a finished replay from the queue, along with all queued gradients of the peers that it found cheating.
+
+        A cheat has only one stake to lose, so proving more of its lies would gain nothing.
+        """
         self.replays = [each for each in self.replays if each != replay and each.peer not in culprits]
 
     @property
     def records(self) -> set[bytes]:
-        """The steps whose states the member must keep."""
+        """The record digests of the steps with unfinished replays. The validator must keep the states before those
+        steps.
+        """
         return {replay.record for replay in self.replays}
 
     @property
     def is_full(self) -> bool:
-        """Whether the member must replay before it takes another step. It never drops a draw instead."""
+        """Whether so many replays are waiting that the validator must finish some before it checks another step.
+
+        It never drops a replay instead, or a cheat could escape by overloading it.
+        """
         seconds = sum(replay.samples for replay in self.replays) / self._timing.samples_per_s
+        # The replays must be finished before this member reports in the job's last round.
         outlasts_closing_report = seconds >= self._timing.window / 2
         return outlasts_closing_report or len(self.records) >= estimate.backlog_steps(self.sampling.spec)
 
@@ -221,13 +264,16 @@ class Backlog:
         self._release(now)
 
     def on_resumed(self, step: int) -> None:
-        """Forget the exposure of the steps from `step` on, which will not be paid unless they are checked again."""
+        """Stop counting the pay of the steps from `step` on, because the validator will check those steps anew."""
         self._held = deque(each for each in (*self._exposed, *self._held) if each.work.step < step)
         self._exposed.clear()
         self._exposure.clear()
 
     def on_time(self, now: float, *, is_closing: bool = False) -> None:
-        """End the exposure of the oldest steps, as far as it is over. Once the job `is_closing`, time is limited."""
+        """Let time pass, so that old steps no longer count as pay at risk and newer steps become free to be certified.
+
+        Once the job `is_closing`, no step is held back for longer than `AuditTiming.longest_delay`.
+        """
         while (recent := self._exposed or self._held) and self._is_over(recent[0], now, is_closing):
             if self._exposed:
                 self._exposure.subtract(recent[0].work.samples)
@@ -235,10 +281,11 @@ class Backlog:
         self._release(now)
 
     def first_held_step(self) -> int | None:
-        """Return the first checked step that must not be certified yet, if there is one."""
+        """Return the number of the first checked step whose certificate must wait for replays, or None if none must."""
         return self._held[0].work.step if self._held else None
 
     def _is_over(self, recent: _Recent, now: float, is_closing: bool) -> bool:
+        """Return whether a step's pay no longer counts as exposure."""
         unfinished = [replay for replay in self.replays if replay.record == recent.work.record]
         if self._replays_first:
             return not unfinished

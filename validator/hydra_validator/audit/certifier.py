@@ -1,6 +1,11 @@
-"""When a committee member certifies steps, and when it restarts. Sans-IO: observations and time in, decisions out.
+"""Decide when a committee member certifies training steps, and when it restarts the trainers' swarm.
 
-`now` is in seconds on the member's own monotonic clock, so its downtime never counts as the trainers' stall.
+To *certify* steps is to sign on chain that they are to be paid. The last certified step with its digests is the
+*certified head*, and the steps of one certificate are a *segment*. A *restart* drops all uncertified steps, and begins
+a new *launch*: a run of the swarm from the certified head, with the trainers on the launch's *roster*.
+
+This module does no I/O: observations and the time go in, and decisions come out. `now` is in seconds of the member's
+own monotonic clock, so its downtime never counts as a stall of the trainers.
 """
 
 import itertools
@@ -15,16 +20,24 @@ from hydra_validator.audit.backlog import Backlog, StepWork
 from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, AuditTiming
 
 RECOVERY_SECONDS = 8.0
-"""How long no trainer must have had a quorum before the committee restarts the training."""
+"""How long the trainers must have been without a working swarm before the committee restarts the training."""
 GATHER_SECONDS = 10.0
-"""How long the first seating and the first launch wait for trainers that have joined but are not online."""
+"""How long the start of a job waits for trainers that have joined it but are not online."""
 FAILURES_BEFORE_TURNS = 2
+"""After this many runs of the swarm in a row without progress, the trainers take turns working alone."""
 MAX_DOUBLINGS = 20
+"""How often the length of a trainer's turn alone may double. See `choose_roster`."""
 MAX_EXPELLED = 256  # the contract's limit on the trainers that one restart expels
 
 
 class CheckedPosition(NamedTuple):
-    """A position in the log that this member has checked: the digests of the last record and of the state after it."""
+    """A point in a training run that this validator has checked, and for which it could sign a certificate.
+
+    Attributes:
+        step: The number of steps up to this point.
+        record: The digest of the last step's record.
+        state: The digest of the training state after that step.
+    """
 
     step: int
     record: bytes
@@ -33,14 +46,15 @@ class CheckedPosition(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TrainerView:
-    """What a member sees of the trainers, by wallet.
+    """What one committee member currently knows about a job's trainers, who are named by their wallet addresses.
 
     Attributes:
-        active: The trainers that have a seat, in the order of their lots, each with the launch in which it got it.
+        active: The trainers that have a seat (a place in the job), in the random order of the `Lottery`. Each maps to
+            the number of the launch (the run of the swarm) during which it got the seat.
         online: The trainers that are ready to work, with or without a seat.
-        has_swarm: Whether any claims to be training in the current launch, or to hold steps that are not checked yet.
+        has_swarm: Whether any trainer claims to be training in the current launch, or to hold unchecked steps.
         slashed: The trainers whose stake a final round has taken.
-        is_drawing: Whether lots are still to be drawn for the first launch.
+        is_drawing: Whether the order of the trainers for the first launch is still to be drawn.
     """
 
     active: Mapping[str, int]
@@ -51,15 +65,18 @@ class TrainerView:
 
 
 class Certifier:
-    """One member's view of a job, from which it proposes and endorses moves.
+    """Decides for one committee member which training steps to certify on chain, and when to restart the trainers.
+
+    The caller reports what it observes through the `on_` methods. It then asks what to propose, and whether to sign
+    what other members propose. This class does no I/O.
 
     Args:
         timing: This member's intervals and timeouts for the job.
         backlog: This member's unfinished replays, for which a certificate may have to wait.
-        now: The current time.
+        now: The current monotonic time in seconds.
 
     Attributes:
-        head: The latest head on chain.
+        head: The certified head: the last certified step and its digests, as they are on chain.
         trainers: This member's latest view of the trainers.
         is_checking: Set while this member computes, because its own delay is not the trainers' fault.
         is_closing: Set once trainers must stop, because the job was canceled or nears its deadline.
@@ -86,7 +103,10 @@ class Certifier:
     # observations
 
     def on_head(self, head: CertifiedHead, now: float) -> None:
-        """Update this member's view with the latest head on chain."""
+        """Record the job's certified progress as it is now on chain.
+
+        A new certificate or restart resets the timeouts.
+        """
         if head.link == self.head.link:
             return
         if head.is_level_with(self.head):
@@ -106,7 +126,7 @@ class Certifier:
         self._moved_at = now
 
     def on_trainers(self, trainers: TrainerView, now: float) -> None:
-        """Note what the trainers say about themselves. Call this regularly, since it also lets time pass."""
+        """Record which trainers are online and working. Call this regularly, since it also advances the timeouts."""
         self._backlog.on_time(now, is_closing=self.is_closing)
         if self._is_behind:  # the trainers may be waiting for this member, so their clocks stand still
             self._checked_at = now
@@ -121,52 +141,66 @@ class Certifier:
             self._seat_free_at = now
 
     def on_resumed(self, position: CheckedPosition) -> None:
-        """Forget all uncertified steps, because this member continues from `position`, which is the head."""
+        """Forget all uncertified steps, because this member checks anew from the last certified step, at `position`."""
         self._checked = {position.step: position}
         self._backlog.on_resumed(position.step)
         self._target = None
 
     def on_checked(self, work: StepWork, state: bytes, now: float) -> None:
-        """Note that the next step has passed this member's checks, and has led to the state with this digest."""
+        """Record that the next step has passed this member's checks, and has led to the training state with this
+        digest.
+        """
         self._checked[work.step + 1] = CheckedPosition(work.step + 1, work.record, state)
         self._backlog.on_checked(work, now)
         self._longest_step = max(self._longest_step, now - self._checked_at)
         self._checked_at = now
 
     def on_convicted(self, wallets: Collection[str]) -> None:
-        """Note the culprits of a replay on this machine."""
+        """Record the wallets of trainers that a replay on this machine has proved to have signed a false result."""
         self._convicted.update(wallets)
 
     # following
 
     @property
     def culprits(self) -> list[str]:
-        """The convicted trainers that no restart has expelled yet. While there are any, nothing is certified."""
+        """The wallets of proven cheats that no restart has expelled yet. While there are any, nothing is certified."""
         # Slashing drops no step. A culprit that keeps all trainers offline until then must not get its lie certified.
         convicted = self._convicted | self.trainers.slashed
         return sorted(convicted - self.head.expelled)[:MAX_EXPELLED]
 
     @property
     def is_on_head(self) -> bool:
-        """Whether the steps that this member has checked pass through the head."""
+        """Whether the steps that this member has checked include the last certified step, and so are not a rival
+        branch.
+        """
         own = self._checked.get(self.head.step)
         return own is not None and (own.record, own.state) == (self.head.record, self.head.state)
 
     def may_check(self, step: int) -> bool:
-        """Return whether to check the zero-based `step` now: it is or could be certified, and could be replayed."""
+        """Return whether this member should fetch and check the zero-based `step` now.
+
+        It should not if the step is too far ahead of the certified ones, if it is uncertified while a cheat awaits
+        expulsion, or if too many replays are waiting.
+        """
         limit = self.head.step if self.culprits else self.head.step_limit(self._segment_steps)
         return step < min(self._terms.steps, limit) and not self._backlog.is_full
 
     # certifying
 
     def certifiable(self, step: int) -> CheckedPosition | None:
-        """Return the position after `step` steps, if this member would sign a certificate for it."""
+        """Return the digests after `step` steps if this member would sign a certificate up to there, and otherwise
+        None.
+        """
         if not self.head.step < step <= self._signable_tip or not self.is_on_head or self.culprits:
             return None
         return self._checked.get(step)
 
     def step_to_certify(self, now: float) -> int | None:
-        """Return how far to propose a certificate. The answer stays until the head moves, so others can catch up."""
+        """Return the number of steps up to which this member should propose a certificate now, or None if none is due.
+
+        The answer stays the same until a certificate or restart is on chain, so that slower members can catch up and
+        sign.
+        """
         if self.certifiable(self._signable_tip) is None:
             return None
         if self._target is None:
@@ -188,10 +222,12 @@ class Certifier:
 
     @property
     def _tip(self) -> int:
+        """The number of steps up to the last one that this member has checked."""
         return max(self._checked, default=self.head.step)
 
     @property
     def _signable_tip(self) -> int:
+        """Like `_tip`, but without the steps whose certificate must wait for replays."""
         held = self._backlog.first_held_step()
         return self._tip if held is None else min(held, self._tip)
 
@@ -203,12 +239,15 @@ class Certifier:
     # restarting
 
     def launch_to_start(self, now: float, also_online: Collection[str] = ()) -> Launch | None:
-        """Return the launch to propose, if one is due.
+        """Return the restart of the trainers' swarm that this member should propose now, or None if none is due.
+
+        A restart is due at the start of the job, after a cheat is found, and when the trainers stall. The result names
+        the trainers that begin the new launch, and those to expel.
 
         Args:
-            now: The current time.
-            also_online: Trainers that other members see. A member endorses only a launch that considers all that it
-                sees, so a proposer adds what refusals name until everybody agrees.
+            now: The current monotonic time in seconds.
+            also_online: Trainers that other members see. A member signs only a launch that considers all trainers that
+                it sees itself, so a proposer adds those that refusals name until everybody agrees.
         """
         if not self._is_restart_due(now):
             return None
@@ -221,10 +260,11 @@ class Certifier:
         return Launch(roster, culprits, min(opens_at, self._terms.steps))
 
     def endorses(self, launch: Launch, now: float) -> bool:
-        """Return whether this member would sign another one's proposal."""
+        """Return whether this member would sign a restart of the trainers' swarm that another member has proposed."""
         return launch == self.launch_to_start(now, launch.roster)
 
     def _smallest_roster(self) -> int:
+        """Return how many trainers with a seat must be online for a launch to begin."""
         # Squatters that hold the seats but are never online together would otherwise avoid their turns alone for ever.
         has_waited = self._observed_at >= max(self._too_few_at, self._seat_free_at) + self._stall_seconds
         return 1 if self.head.launch or has_waited else self._terms.min_trainers
@@ -254,7 +294,9 @@ class Certifier:
 
     @property
     def _stall_seconds(self) -> float:
-        """The usual time, or more for trainers that have shown themselves to be slow."""
+        """How long to wait for a step before a restart. It is longer for trainers that have shown themselves to be
+        slow.
+        """
         fruitless = sum(restart.step == self.head.step for restart in self.head.restarts[:-1])
         observed = min(2 * self._longest_step, self.timing.stall_seconds(MAX_STALL_DOUBLINGS))
         return max(self.timing.stall_seconds(fruitless), observed)
@@ -263,21 +305,23 @@ class Certifier:
 def choose_roster(
     head: CertifiedHead, seated: Mapping[str, int], online: Collection[str], culprits: list[str], segment_steps: int
 ) -> tuple[list[str], int]:
-    """Choose who begins the next launch.
+    """Choose the trainers that begin the next launch, which is the run of a job's swarm after a restart.
 
-    Usually that is everybody. The committee cannot tell who has stalled a swarm, so after repeated failures the
-    trainers take turns alone, from a queue, with a launch of everybody after each failed turn. Each successful turn
-    doubles the next, so those who stall can force only a logarithmic number of passes through that queue.
+    Usually those are all trainers that have a seat in the job and are online. The committee cannot tell who has stalled
+    a swarm, so after repeated failures the trainers take turns alone, from a queue, with a launch of everybody after
+    each failed turn. Each successful turn doubles the length of the next, so those who stall can force only a
+    logarithmic number of passes through that queue.
 
     Args:
-        head: The job's head.
-        seated: The seated trainers in the order of their lots, each with the launch in which it got its seat.
-        online: The trainers that are ready to work. The others get turns too, or a squatter would hide from its own.
+        head: The job's certified progress, with all restarts so far.
+        seated: The trainers with a seat in their drawn order, each with the launch in which it got the seat.
+        online: The trainers that are ready to work. The others get turns too, or a trainer that only blocks a seat
+            would go offline to avoid its own.
         culprits: The trainers that this restart expels. A launch that ends in a conviction has not failed.
-        segment_steps: The job's steps per segment.
+        segment_steps: The steps that one full certificate covers. A launch with fewer has failed.
 
     Returns:
-        The roster, and the step from which other trainers may join it.
+        The wallets of the chosen trainers, and the step from which other trainers may join them.
     """
     queued_in = dict(seated)
     failures = successful_turns = 0
@@ -285,6 +329,7 @@ def choose_roster(
     for number, (began, ended) in enumerate(itertools.pairwise([*head.restarts, following]), start=1):
         has_failed = ended.step - began.step < segment_steps and not ended.launch.expelled
         failures = failures + 1 if has_failed else 0
+        # This launch was one trainer's turn alone.
         if began.launch.opens_at > began.step:
             failures = min(failures, FAILURES_BEFORE_TURNS - 1)  # one machine may be too slow where all are not
             if ended.step >= began.launch.opens_at:

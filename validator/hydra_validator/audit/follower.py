@@ -1,4 +1,7 @@
-"""Check a job's steps: their signatures and their place in the log. That needs no model; replays come later."""
+"""Check a training job's steps one by one: their signatures, their place in the swarm's log, and their update's norm.
+
+These checks are cheap and need no model. Whether a gradient is true is found out later, by recomputing a sample.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
@@ -17,28 +20,37 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignatureVerifier, SignedStep, check_signed
 from hydra_node.runner.replay import Offense, false_sample_counts, sampler_after
 
-EMPTY_STEPS = 8  # the empty steps that a job may have beyond half of its steps
+EMPTY_STEPS = 8
+"""How many steps' worth of samples a job may leave out, beyond half of all its samples so far."""
 
 
 @dataclass(frozen=True, slots=True)
 class RefutedStep:
-    """A step whose record refutes itself, with the offense of each culprit's peer."""
+    """A training step whose signed record is false on its face, because a trainer claims the wrong number of samples.
+
+    Attributes:
+        step: The step.
+        culprits: The offense of each guilty trainer, by peer ID.
+    """
 
     step: SignedStep
     culprits: dict[str, Offense]
 
 
 class Follower:
-    """A validator's copy of one launch's log and state. Blocking and not thread-safe.
+    """A validator's own copy of a job's training state, which it advances by checking and applying the trainers' steps.
+
+    One instance covers one launch, that is, one run of the trainers' swarm between restarts. It blocks, and is not
+    thread-safe.
 
     Args:
         spec: The job's spec.
-        state: The state at the head, which the follower takes over.
-        swarm: The launch's swarm ID.
+        state: The training state after the last certified step. The follower modifies it.
+        swarm: The ID of the launch's swarm, which the trainers' signatures cover.
         roster: The launch's first members and first step.
 
     Attributes:
-        views: The launch's views so far, each signed by the one before it.
+        views: The log entries that have changed the swarm's membership so far, each signed by the members before it.
     """
 
     def __init__(self, spec: TrainingSpec, state: TrainState, swarm: bytes, roster: Roster) -> None:
@@ -51,7 +63,16 @@ class Follower:
         self._log: Log | None = None
 
     def locate(self, views: Sequence[Entry], previous: Entry, digest: bytes) -> None:
-        """Take up the log after the certified step `previous`, whose record has `digest`. Raises InvalidStepError."""
+        """Find the place in the swarm's log from which to go on, when following begins in the middle of a launch.
+
+        Args:
+            views: The changes of the swarm's membership from the start of the launch.
+            previous: The log entry of the last certified step.
+            digest: The digest of that step's record, as it is on chain.
+
+        Raises:
+            InvalidStepError: `previous` is another step, or the `views` do not lead to it.
+        """
         if records.digest(previous.record) != digest:
             raise InvalidStepError("a peer sent another step than the certified one")
         last = Entry(previous.record, previous.commit_proof)
@@ -66,16 +87,17 @@ class Follower:
         trainers: Collection[str],
         keep: Callable[[SignedStep, TrainState], None],
     ) -> SignedStep | RefutedStep:
-        """Check the next step, and apply it unless it is false.
+        """Check the next training step, and apply its update to the state unless the step is false.
 
         Args:
-            new_views: The views that were committed since the last step.
-            entry: The step, with its votes and its result.
-            trainers: The peers whose stake backs their signatures.
+            new_views: The changes of the swarm's membership since the last step.
+            entry: The step's log entry, with the trainers' votes and the summed gradient.
+            trainers: The peer IDs whose signatures are backed by stake.
             keep: Called with the checked step and the state before it, which is the last chance to save that state.
 
         Returns:
-            The step as a segment holds it, or what is false about it. Only in the first case has the state advanced.
+            The step in the form in which it is certified, or what is false about it. Only in the first case has the
+            state advanced.
 
         Raises:
             InvalidStepError: The step cannot be certified, though nobody has provably lied. Nothing has changed.

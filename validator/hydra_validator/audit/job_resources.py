@@ -1,6 +1,6 @@
-"""What a validator needs to compute for one job: its inputs, its journal, and a sandbox with its model.
+"""What a validator needs in order to audit one training job: its files, its journal on disk, and its sandboxes.
 
-The checks of whether this validator can audit a job at all come first. They raise UnsuitableJobError.
+The functions at the top check whether this validator can audit the job at all, and raise UnsuitableJobError if not.
 """
 
 import asyncio
@@ -56,7 +56,7 @@ _DECODED_SIZE = 10  # the memory of decoded graphs and samples, as a multiple of
 
 @contextlib.contextmanager
 def _declining() -> Iterator[None]:
-    """Treat every error as permanent, except an unavailable chain, store or file."""
+    """Turn every error into UnsuitableJobError, except those that may pass: an unavailable chain, store or file."""
     try:
         yield
     except UnsuitableJobError:
@@ -70,12 +70,22 @@ def _declining() -> Iterator[None]:
 
 @_declining()
 def checked_spec(services: Services, job_id: int) -> TrainingSpec:
-    """Return a job's spec."""
+    """Download, validate and pin a training job's spec, and return it. This blocks.
+
+    Raises:
+        UnsuitableJobError: The spec is invalid.
+        StorageError: The spec is unavailable for now.
+    """
     return load_spec(services.watch.client, services.host.ipfs, job_id, tag=input_tag(job_id))[0]
 
 
 def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
-    """Download a job's inputs, unless they cannot fit this machine."""
+    """Download and pin a training job's program and dataset. This blocks.
+
+    Raises:
+        InsufficientMemoryError: The job cannot fit this machine's memory.
+        UnsuitableJobError: The job cannot fit the disk.
+    """
     check_memory(spec, None)
     store = services.host.store
     inputs = disk.Inputs.of(spec, input_bytes(services.host.ipfs, spec))
@@ -87,7 +97,14 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
 
 
 async def assess(resources: "JobResources", thread: Executor) -> float:
-    """Try a job before accepting it, and return this machine's samples per second. Downloads block `thread`."""
+    """Download and try a training job before accepting it, and return how many samples per second this machine replays.
+
+    The blocking downloads run in `thread`.
+
+    Raises:
+        UnsuitableJobError: The job is invalid, exceeds the deployment's limits, pays or stakes too little, or allows
+            too little time for an audit on this machine.
+    """
     services = resources.services
     client = services.watch.client
     job_id = resources.job_id
@@ -144,20 +161,30 @@ async def assess(resources: "JobResources", thread: Executor) -> float:
     return samples_per_s
 
 
-TRANSFER_THREADS = 256  # each only waits, so unavailable files must not make the others queue
-SPARE_STATES = 3  # states for which accusations leave disk space: the download, the head's state and the model
+TRANSFER_THREADS = 256
+"""The most downloads of one job at a time. Each thread only waits, so unavailable files need not make others queue."""
+SPARE_STATES = 3
+"""For how many training states the files of accusations must leave room on the disk.
+
+Those are the download itself, the last certified state and the final model.
+"""
 
 T = TypeVar("T")
 
 
 class JobResources:
-    """One job's resources on one validator. The program and the model are loaded when they are first needed.
+    """One validator's files and sandboxes for auditing one training job, and its judgments of the job's accusations.
+
+    The program and the model are loaded when they are first needed.
 
     Attributes:
-        tag: The prefix of the pins that are deleted when the job ends.
-        protocol: The name under which the job's journals are served.
+        window: The job's voting window in seconds.
+        tag: The prefix of the tags that pin files until the job ends.
+        protocol: The name of the network protocol by which peers serve their journals of the job.
+        journal: This validator's checkpoints and steps on disk.
+        sources: The journals of the trainers and the other validators.
         settings: The first argument of the functions in `sandboxed`.
-        grant: What its sandboxes may reach: its blocks, and the folder with its journal and its saved steps.
+        grant: What the sandboxes may access: the job's blocks, and the folder with the journal and the saved steps.
     """
 
     def __init__(self, services: Services, job_id: int, spec: TrainingSpec, terms: TrainingTerms, window: int) -> None:
@@ -193,20 +220,33 @@ class JobResources:
         self._transfers = ShrinkingPool(TRANSFER_THREADS, "evidence")
 
     async def compute(self, subject: str, call: partial[T], limits: CallLimits | None = None) -> T:
-        """Call a function of `sandboxed` in the sandbox that has the model. See `SandboxScheduler.run`."""
+        """Run `call` in the job's sandbox that holds the model, and return its result. See `SandboxScheduler.run`.
+
+        `subject` names the work in errors. The default `limits` suffice for one training step.
+        """
         return await self._run(subject, call, self._sandbox, limits or self._limits)
 
     async def follow(self, subject: str, call: partial[T]) -> T:
-        """Like `compute`, in the sandbox that has the follower."""
+        """Run `call` in the job's sandbox that checks new steps, and return its result. See `SandboxScheduler.run`.
+
+        That sandbox is separate from the one with the model, so that checking never waits for a replay.
+        """
         return await self._run(subject, call, self._follower_sandbox, self._limits)
 
     @property
     def is_judging(self) -> bool:
-        """Whether an accusation's evidence has arrived and awaits its replay, unless that `is_postponed`."""
+        """Whether an accusation's file has arrived and is waiting to be recomputed.
+
+        Postponed accusations do not count.
+        """
         return not all(map(self.is_postponed, self._awaiting_replay))
 
     def replayed_marker(self, record: bytes) -> Path:
-        """Return the empty file that exists once a best-effort audit has replayed the step with this record digest."""
+        """Return the path of the empty file which records that the step with this `record` digest has been recomputed.
+
+        Only a hosted network's validator writes these files, in order to report the share of the steps that it has
+        checked.
+        """
         return self.journal.folder.with_name(f"replayed-{record.hex()}")
 
     async def _run(self, subject: str, call: partial[T], sandbox: Sandbox, limits: CallLimits) -> T:
@@ -216,16 +256,20 @@ class JobResources:
         return await self.services.scheduler.run(f"{subject} of job {self.job_id}", call, limits, sandbox)
 
     def close(self) -> None:
-        """Close the sandboxes, which frees the model."""
+        """Close the job's sandboxes, which frees the model's memory. A later call starts them again."""
         self._follower_sandbox.close()
         self._sandbox.close()
 
     async def transfer(self, work: Callable[[], T]) -> T:
-        """Run a call that waits for the block store or for peers."""
+        """Run a blocking function that waits for the block store or for peers in a thread, and return its result."""
         return await asyncio.get_running_loop().run_in_executor(self._transfers, work)
 
     async def download_state(self, head: CertifiedHead, is_wanted: Callable[[], bool] = lambda: True) -> bool:
-        """Ask peers for the state at `head` for as long as it `is_wanted`. Return whether the journal now has it."""
+        """Download the training state after the certified step that `head` names from peers, into this validator's
+        journal.
+
+        It gives up once `is_wanted` returns False, and returns whether the journal now has the state.
+        """
 
         async def save(peer: str, copy: Journal) -> bool:
             call = partial(sandboxed.import_state, self.settings, str(copy.folder.absolute()), head.step, head.state)
@@ -237,7 +281,12 @@ class JobResources:
         return bool(await self.sources.download_journal(head.step, self.journal, save, is_wanted))
 
     async def segment(self, certification: Certification) -> list[SignedStep] | None:
-        """Fetch and keep a certified segment; None if its file is invalid. Raises StorageError if it is unavailable."""
+        """Download, pin and decode the file with the steps that a certificate covers. Returns None if the file is
+        invalid.
+
+        Raises:
+            StorageError: The file is unavailable.
+        """
         try:
             await self.keep_segment(certification)
             return await self.transfer(lambda: fetch_segment(self.services.host.ipfs, certification))
@@ -245,12 +294,20 @@ class JobResources:
             return None
 
     async def keep_segment(self, certification: Certification) -> None:
-        """Fetch and keep a certified segment's file, without decoding it. Raises StorageError."""
+        """Download and pin the file with the steps that a certificate covers, without decoding it.
+
+        Raises StorageError.
+        """
         tag = f"{input_tag(self.job_id)}/segment-{certification.first_step}"
         await self._keep(certification.certificate.segment_cid, segment_limit(certification), tag)
 
     async def fetch_evidence(self, accused: Accused) -> None:
-        """Fetch and keep an accusation's file, or find that it is invalid. Raises StorageError."""
+        """Download and pin the file of an accusation. If the file is invalid, the accusation is judged to prove
+        nothing.
+
+        Raises:
+            StorageError: The file is unavailable, or the disk has no room for it.
+        """
         if accused in self._delivered:
             return
         limit = accusations.evidence_limit(self.spec)
@@ -263,19 +320,22 @@ class JobResources:
         self._delivered.add(accused)
 
     def has_judged(self, accused: Accused) -> bool:
-        """Return whether `judgment` would return at once."""
+        """Return whether this validator has already decided an accusation, so that `judgment` would return at once."""
         return accused in self._judgments
 
     def is_postponed(self, accused: Accused) -> bool:
-        """Return whether an accusation is replayed only in a vote, and delays no certificate.
+        """Return whether an accusation is recomputed only during a vote, because its accuser has wasted too much time.
 
-        A replay that fails here costs its accuser nothing, so a series of them could stop the job for free. Each
-        member may therefore waste the time of one replay in a job, and so may all other accusers together.
+        A replay that fails costs its accuser nothing, and certificates wait for it, so a series of them could stop the
+        job for free. Each committee member may therefore waste the time of one replay in a job, and so may all other
+        accusers together. A postponed accusation delays no certificate.
         """
         return self._wasted_seconds[self._accusing_member(accused)] >= self._replay_limits.seconds
 
     async def judgment(self, accused: Accused, *, in_vote: bool = True) -> Judgment:
-        """Fetch, keep and replay an accusation.
+        """Decide an accusation by downloading its file and recomputing the accused work, and return who is guilty.
+
+        The judgment is remembered. Accusations wait for their turn in a `ReplayQueue`.
 
         Raises:
             StorageError: The file is unavailable, or cannot be stored.
@@ -321,9 +381,10 @@ class JobResources:
                 self._wasted_seconds[self._accusing_member(accused)] += time.monotonic() - started
 
     def rank(self, accused: Accused) -> tuple[int, ...]:
-        """Return an accusation's place in the order of replays. Validators agree on it unless a replay fails.
+        """Return the sort key by which accusations are recomputed, lowest first. Validators agree on it unless a replay
+        fails.
 
-        Members come first and accusers take turns, so that a flood mostly delays itself.
+        Committee members come first and accusers take turns, so that a flood of accusations mostly delays itself.
         """
         own = self.services.watch.find(Accused, job_id=self.job_id, accuser=accused.accuser)
         turn = sum(each.number < accused.number for each in own)
@@ -358,10 +419,10 @@ class JobResources:
 
 
 def accusation_tag(accused: Accused) -> str:
-    """Return the tag of an accusation's file. The accuser chooses no part of it, so it can name nothing else."""
+    """Return the tag that pins an accusation's file. The accuser chooses no part of it, so it can name nothing else."""
     return f"audit/{accused.job_id}/accusation-{accused.number}"
 
 
 def journal_of(services: Services, job_id: int) -> Journal:
-    """Return a validator's journal of a job. Blocking."""
+    """Return this validator's journal of a training job, which holds its checkpoints and steps on disk. This blocks."""
     return Journal(deployment_folder(services, "audit") / f"job-{job_id}" / "journal")

@@ -1,4 +1,4 @@
-"""The judge of a training job: it accepts the job, has a member follow it, and votes in its rounds."""
+"""A validator's judgment of a training job: whether to accept it, and how to vote on its pay and its accusations."""
 
 import asyncio
 import contextlib
@@ -38,11 +38,18 @@ from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, Serv
 from hydra_validator.committee.retention import pin_for_job
 from hydra_validator.events import ValidatorTopic
 
-KEPT_CONVICTIONS = 8  # of one job, since a sponsor who sets a tiny stake could otherwise fill the disk with them
+KEPT_CONVICTIONS = 8
+"""For how many of a job's proven cheats the evidence is kept after the job. A sponsor who sets a tiny stake could
+otherwise fill the disk with it.
+"""
 
 
 class TrainingJudge(Judge):
-    """Judges a training job. A round pays for certified records and replays accusations, and does nothing else."""
+    """Audits one training job for a validator, and computes the validator's ballots on the job's pay.
+
+    While the job runs, a `CommitteeMember` checks and certifies its steps. Each vote then adds up the samples of the
+    certified steps, and decides the accusations against trainers by recomputing the accused work.
+    """
 
     def __init__(self, services: Services, job_id: int) -> None:
         super().__init__(services, job_id)
@@ -55,7 +62,10 @@ class TrainingJudge(Judge):
         self._loading = ShrinkingPool(2, "inputs")  # a sponsor can make these threads wait
 
     async def run(self) -> None:
-        """Recover bonds after each final round, and delete what the job no longer needs."""
+        """After each final round, recover this validator's accusation bonds and delete the evidence that is now judged.
+
+        When the job has ended, this deletes its remaining temporary files and returns.
+        """
         rounds = 0
         while not self.has_ended():
             settled = self._find(events.RoundSettled, final=True)
@@ -70,6 +80,14 @@ class TrainingJudge(Judge):
         await asyncio.to_thread(self._delete_all)
 
     async def assess(self) -> float:
+        """Download and try the job's model and samples, and return the seconds that auditing the job is expected to
+        take.
+
+        For a job that has already started, as when this validator is a juror, it checks only the spec and returns 0.
+
+        Raises:
+            UnsuitableJobError: The job is invalid, or this machine could not audit it in time.
+        """
         resources = await self._load()
         if self.job.started_at:
             return 0.0  # a juror needs the model only for accusations
@@ -83,6 +101,7 @@ class TrainingJudge(Judge):
         return audit_seconds(resources.spec, resources.terms, self._samples_per_s, self._tickets_share())
 
     async def follow(self) -> None:
+        """Check, certify and spot-check the job's steps as a member of its committee, until canceled."""
         resources = await self._load()
         if not self._samples_per_s:  # another process has accepted the job
             self._samples_per_s = await resources.compute("the model", partial(sandboxed.measure, resources.settings))
@@ -94,10 +113,11 @@ class TrainingJudge(Judge):
         await race(self._member.run(), self._keep_segments(resources))
 
     def has_finished(self) -> bool:
+        """Return whether this validator has seen every certified step, and has recomputed those that it drew."""
         return self._member is not None and self._member.has_finished
 
     def _tickets_share(self) -> float:
-        """Return this validator's part of the committee's tickets."""
+        """Return this validator's share of the committee's votes, from 0 to 1."""
         draws = self._find(events.CommitteeDrawn)
         return draws[-1].holders.count(self._client.address) / len(draws[-1].holders) if draws else 1.0
 
@@ -112,10 +132,12 @@ class TrainingJudge(Judge):
             await self._watch.next_update()
 
     async def wants_round(self) -> bool:
+        """Return whether steps were certified or accusations were made since the latest round opened."""
         since = max((event.timestamp for event in self._find(events.RoundOpened)), default=0)
         return any(event.timestamp >= since for event in (*self._find(events.Certified), *self._find(events.Accused)))
 
     async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
+        """Fetch and check a round's inputs until the chain time `deadline`, and return the encoded `VoterReport`."""
         round_ = await self._round_of(opened)
         await race(round_.gather(), self._watch.until_time(deadline))
         if opened.closing and certification_timing.is_best_effort((await self._load()).spec, self._clock):
@@ -124,6 +146,10 @@ class TrainingJudge(Judge):
         return round_.holdings().encode()
 
     async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
+        """Compute the pay and the penalties of a round, store the document that lists them, and return the ballot.
+
+        In an appeal, the ballot also says whether the `contested` result of the committee is provably false.
+        """
         round_ = await self._round_of(inputs.opened)
         reports = VoteReports(inputs)
         own = await round_.inputs(reports, trusting=reports)
@@ -149,6 +175,10 @@ class TrainingJudge(Judge):
         return settlement.rule_on_appeal(own, theirs, contested, fee, pay_only=True)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
+        """Recompute a round's result that others have proposed.
+
+        Returns `Opinion.UNKNOWN` at the chain time `deadline`.
+        """
         opinion: Opinion | None = await race(self._check(proposal), self._watch.until_time(deadline))
         return opinion or Opinion.UNKNOWN
 
@@ -184,15 +214,19 @@ class TrainingJudge(Judge):
         return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.HOLDS
 
     async def _check_ceilings(self) -> None:
-        """Raise JobTooLargeError if only a captured committee could have accepted the job, so that nobody checks it."""
+        """Raise JobTooLargeError if the job exceeds the deployment's limits.
+
+        Only a dishonest committee could have accepted such a job, in the hope that nobody can check it.
+        """
         resources = await self._load()
         size = await resources.transfer(lambda: input_bytes(self.services.host.ipfs, resources.spec))
         await resources.transfer(lambda: check_ceilings(self._client.ceilings, resources.spec, size))
 
     async def _check_without_model(self, round_: TrainingRound, vote: VoteReports, result: Result) -> Opinion:
-        """Check the penalties and the document of a result that hears no accusation, but believe its model.
+        """Check the penalties and the document of a result that depends on no replay, and take its model's CID on
+        trust.
 
-        A true root is not enough. Trainers claim with the document, and the next round continues from it.
+        A true Merkle root is not enough. Trainers claim with the document, and the next round continues from it.
         """
         resources = await self._load()
         try:
@@ -217,10 +251,14 @@ class TrainingJudge(Judge):
                 if segment is None:
                     break
                 omitted += sum(segment.samples.values())
+        # An appeal costs twice the fee, so omitting less than that is not worth one.
         return omitted * rate > 2 * self.job.validator_fee
 
     async def _witness(self, round_: TrainingRound, vote: VoteInputs) -> int:
-        """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
+        """Return the ballot's witness, a hash that only a voter who has run the model on the round's samples can know.
+
+        It returns 0 if that fails. Such a voter loses its fee, but still votes.
+        """
         if not VoteReports(vote).has_state():
             return 0
         try:
@@ -234,6 +272,7 @@ class TrainingJudge(Judge):
         return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 
     async def _publish(self, inputs: RoundInputs, pay: dict[str, int]) -> Result:
+        """Compute the result for these inputs and this pay, and store its document for other peers to fetch."""
         resources = await self._load()
         result, block = settlement.settle(inputs, pay)
         host = self.services.host

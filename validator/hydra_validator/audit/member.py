@@ -1,8 +1,12 @@
-"""What a committee member does for a training job between its rounds: follow, replay, and certify or accuse.
+"""What a committee member does while a training job runs: follow its steps, replay some, and certify or accuse them.
 
-A member that returns to the head needs only the state there. But cheats can make it return, by forcing a restart while
-it is behind, or by showing it a rival branch. The steps in between are paid, so `MissedSteps` draws replays from them
-too.
+To *follow* is to fetch each step, check its signatures and apply it. To *replay* is to recompute a gradient. To
+*certify* is to sign on chain that steps are to be paid, and the last certified step with its digests is the *certified
+head*.
+
+A member that has lost track needs only the state at the certified head to go on. But cheats can make it lose track, by
+forcing a restart while it is behind, or by showing it a rival branch. The steps in between are paid, so `MissedSteps`
+draws replays from them too.
 """
 
 import asyncio
@@ -50,10 +54,14 @@ from hydra_validator.events import ValidatorTopic
 
 
 class MissedSteps:
-    """Draws replays from the certified steps after `head` that a member has not followed.
+    """Spot-checks the steps that other committee members certified while this validator was not following them.
+
+    Without this, a cheat could escape a validator's replays by making it skip steps. Tracking begins at the certified
+    step that `head` names.
 
     Attributes:
-        step: The number of certified steps from which it has drawn. The journal must keep the state there in reach.
+        step: The number of certified steps from which replays have been drawn. The journal on disk must be able to
+            rebuild the state after that many steps.
     """
 
     def __init__(self, resources: JobResources, backlog: Backlog, replayer: Replayer, head: CertifiedHead) -> None:
@@ -65,17 +73,25 @@ class MissedSteps:
         self._followed: dict[int, bytes] = {}  # the digest of each later record, by the number of steps up to it
 
     def on_checked(self, step: int, record: bytes) -> None:
-        """Note that the member has drawn from the zero-based `step`, which may yet turn out to be a rival one."""
+        """Record that the validator has followed the zero-based `step` with this `record` digest, and has drawn from
+        it.
+
+        The step counts as covered only if that very record is certified later.
+        """
         self._followed[step + 1] = record
 
     def on_head(self, head: CertifiedHead) -> None:
+        """Skip past the newly certified steps that this validator has followed itself, which need no second draw."""
         for certification in self._later(head):
             certificate = certification.certificate
             if self._followed.get(certificate.step) == certificate.record:
                 self._move_to(certificate.step, certificate.state)
 
     async def draw_up_to(self, head: CertifiedHead) -> None:
-        """Fetch and draw from the missed steps, as far as anybody still has them."""
+        """Fetch the certified steps up to `head` that this validator has missed, and queue a random sample for replay.
+
+        If no peer has a step any more, this tells the operator and gives up on the rest.
+        """
         resources = self._resources
         self.on_head(head)
         missed = self._later(head)
@@ -137,10 +153,10 @@ class _Position:
     """Where the `Follower` in the sandbox stands.
 
     Attributes:
-        origin: The head from which it has resumed.
+        origin: The certified head from which it has resumed.
         step: The next step to check.
         needs_previous: Whether it must first find its place in the swarm's log, from the last certified step.
-        views: How many of the swarm's views it knows.
+        views: How many changes of the swarm's membership it knows.
         rereads_journal: Whether this member's own journal may still hold the next step.
     """
 
@@ -152,7 +168,12 @@ class _Position:
 
 
 class CommitteeMember:
-    """Moves a job's head together with the other members. Everything that it needs after a crash is on its disk."""
+    """One validator's audit of a running training job, together with the other members of the job's committee.
+
+    It checks each step, recomputes a random sample of the gradients, and accuses trainers whose gradients are false. It
+    also signs the committee's decisions: which steps are certified for pay, which trainers get a seat in the job, and
+    when the swarm restarts. Everything that it needs after a crash is on its disk.
+    """
 
     def __init__(self, resources: JobResources, sampling: ReplaySampler, timing: AuditTiming) -> None:
         self._resources = resources
@@ -177,17 +198,17 @@ class CommitteeMember:
 
     @property
     def has_finished(self) -> bool:
-        """Whether this member has drawn from every step that it can get, and has replayed what it drew."""
+        """Whether this member has drawn replays from every certified step that it can get, and has finished them."""
         has_followed = self._missed.step >= self._head().step
         return has_followed and self._replayer.is_idle
 
     @property
     def evidence(self) -> set[str]:
-        """The CIDs of this member's evidence with which it may still have to accuse."""
+        """The CIDs of the files that prove the false steps that this member has found, until they are decided."""
         return self._replayer.evidence
 
     async def run(self) -> None:
-        """Work until canceled."""
+        """Audit the job and take part in the committee's decisions, until canceled."""
         resources = self._resources
         await self._replayer.restore()
         self._observe()
@@ -207,7 +228,14 @@ class CommitteeMember:
                 group.create_task(self._replayer.run())
 
     async def audit_next_step(self, position: _Position) -> bool:
-        """Fetch and check the next step, draw its replays, and agree to certify it. False if nobody has it."""
+        """Fetch and check the next training step, draw the parts of it to recompute, and agree to certify it.
+
+        Args:
+            position: How far this member has followed the job. It is advanced.
+
+        Returns:
+            Whether there was progress. There is none if no peer has a valid step, or if the step is provably false.
+        """
         number = position.step
         # Follow: ask one source after another, since any of them may lie.
         async with contextlib.aclosing(self._offers(position)) as offers:
@@ -259,7 +287,9 @@ class CommitteeMember:
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _advance(self) -> bool:
-        """Audit one step, or return to the head if this member's log is not on it. Return whether that was progress."""
+        """Audit one step, or resume from the certified head if this member has left it. Return whether that was
+        progress.
+        """
         position = self._position
         self._missed.on_head(self._certifier.head)
         if not self._certifier.head.launch:
@@ -271,7 +301,7 @@ class CommitteeMember:
             return False
         if await self.audit_next_step(position):
             return True
-        # If it is behind, the others have deleted that step, or it is on a rival branch.
+        # If this member is behind the certified head, the others have deleted that step, or it is on a rival branch.
         is_behind = position.step < self._certifier.head.step
         return is_behind and await self._resume()
 
@@ -281,7 +311,7 @@ class CommitteeMember:
         return head.restarts != position.origin.restarts or (has_reached_it and not self._certifier.is_on_head)
 
     async def _resume(self) -> bool:
-        """Continue from the state at the head; return False if it is not available now."""
+        """Continue from the state at the certified head. Return False if that state is not available now."""
         resources = self._resources
         head = self._certifier.head
         await self._missed.draw_up_to(head)
@@ -358,7 +388,9 @@ class CommitteeMember:
             self._certifier.is_checking = False
 
     def _needed_states(self) -> tuple[int, list[int]]:
-        """Return the earliest step that the journal must reach, and the checkpoint of the latest round, if any."""
+        """Return the earliest step whose state the journal must be able to rebuild, and the steps whose checkpoints to
+        keep.
+        """
         floor = min(self._missed.step, self._head(final=True).step)
         rounds = self._watch.find(RoundOpened, job_id=self._job_id)
         if not rounds:
@@ -423,7 +455,8 @@ class CommitteeMember:
             self._observe()
 
     def _observe(self) -> None:
-        # The head comes first. If a seating arrives in between, the link is the outdated part, and no move can use it.
+        # The certified head is read first. If a seating arrives in between, the outdated part is then its link
+        # to the previous move, so no move that rests on the mixed view can get on chain.
         self._mover.on_head(self._head())
         self._enrollment = enrollment_of(self._client, self._job_id)
         self._candidates = candidates(self._history, self._enrollment, self._certifier.timing.terms.stake)
@@ -473,7 +506,7 @@ class CommitteeMember:
         return trainers.union(committee_peers(self._client, self._job_id).values())
 
     def _applicants(self) -> set[str]:
-        """Return the peers of the waiting trainers to poll now. Those whose lot is not drawn yet come last."""
+        """Return the peers of the trainers without a seat to poll now. Those whose lot is not drawn yet come last."""
         enrollment = self._enrollment
         order = sorted(self._lottery.order(enrollment), key=lambda wallet: enrollment.offers.get(wallet, 0))
         places = {wallet: place for place, wallet in enumerate(order)}

@@ -1,4 +1,9 @@
-"""Make the moves that `Certifier` and `SeatAllocator` decide on: collect a quorum's signatures, and send them."""
+"""Collect the signatures of a committee's quorum for a decision about a training job, and send it to the chain.
+
+Such a decision is called a *move*. There are three kinds: a certificate of steps, a restart of the swarm, and a
+seating, which lists the trainers that have a place in the job. `Certifier` and `SeatAllocator` decide which to make.
+Each move names the digest of the previous one, its *link*, so a signature is valid only once.
+"""
 
 import asyncio
 import contextlib
@@ -30,8 +35,11 @@ from hydra_validator.audit.seating import SeatAllocator
 from hydra_validator.events import ValidatorTopic
 
 ANSWER_SECONDS = 5.0
+"""How long to wait for another committee member's answer to a proposal."""
 MAX_NAMED_ONLINE = 1024
-MAX_DRAFTS = 4  # different certificates that one member may have this one store for one head
+"""The most online trainers that a member may name in one answer."""
+MAX_DRAFTS = 4
+"""How many different certificates one member may make this one store, between two moves on chain."""
 
 
 class _Proposal(msgspec.Struct, frozen=True):
@@ -76,7 +84,11 @@ class _NextMove:
 
 
 class MoveProposer:
-    """Proposes and signs one member's certificates, restarts and seatings."""
+    """Gets a training job's certificates, restarts and seatings on chain, on behalf of one committee member.
+
+    Each such *move* needs the signatures of a quorum of the committee. This class proposes moves to the other members,
+    and signs those of their proposals with which the `certifier` or the allocator of `seats` agrees.
+    """
 
     def __init__(self, resources: JobResources, certifier: Certifier, seats: SeatAllocator) -> None:
         self._seats = seats
@@ -93,7 +105,9 @@ class MoveProposer:
         self._signatures: dict[str, bytes] = {}
 
     def on_head(self, head: CertifiedHead) -> None:
-        """Update this member's next move for the latest head on chain."""
+        """Record the job's certified progress as it is now on chain, and drop the proposals that this has made
+        obsolete.
+        """
         previous = self._certifier.head
         if head.link == previous.link:
             return
@@ -105,12 +119,15 @@ class MoveProposer:
         self._certifier.on_head(head, time.monotonic())
 
     def mark_checked(self, step: SignedStep, state_digest: bytes) -> None:
-        """Agree to sign for a checked step and the state after it. One certificate covers a segment of such steps."""
+        """Record that a step has passed this member's checks, so that a later certificate may include it.
+
+        `state_digest` is the digest of the training state after the step.
+        """
         self._steps[step.record.step] = step
         self._certifier.on_checked(work_of(step.record), state_digest, time.monotonic())
 
     async def propose_if_due(self) -> None:
-        """Propose a seating, a restart or a certificate, and send it if a quorum agrees."""
+        """Propose a change of trainers, a restart or a certificate if one is due, and send it if a quorum signs it."""
         # Seats come first, so that a roster includes the newcomers. A disputed seating holds up no other move.
         seating = self._seats.propose()
         if seating is not None and await self._propose(self._certifier.head, self._next, seating):
@@ -126,7 +143,10 @@ class MoveProposer:
             await self._propose(head, prepared, move)
 
     async def _propose(self, head: CertifiedHead, prepared: _NextMove, move: Move) -> bool:
-        """Return whether a move now follows `head`. Members wait their turn, so that usually only one pays the gas."""
+        """Try to get a move on chain after `head`, and return whether any member's move now follows `head`.
+
+        Members wait their turn, so that usually only one pays the gas.
+        """
         now = time.monotonic()
         if now < prepared.due_at.setdefault(type(move), now + self._turn_seconds(head)):
             return False
@@ -143,7 +163,7 @@ class MoveProposer:
 
     @contextlib.contextmanager
     def answering(self) -> Iterator[None]:
-        """Answer the other members' proposals while the context is active."""
+        """Answer the other committee members' requests for signatures while the context is active."""
         unregister = self._node.handle(self._protocol, self._answer)
         try:
             yield
@@ -182,7 +202,10 @@ class MoveProposer:
         return move == await self._draft(move.step)
 
     async def _draft(self, step: int) -> Certificate | None:
-        """Return the certificate up to `step`, after storing its segment: a signer must be able to serve it."""
+        """Return the certificate up to `step`, or None if this member would not sign it.
+
+        The file with its steps is stored first, because a signer must be able to serve it.
+        """
         position = self._certifier.certifiable(step)
         if position is None:
             return None
@@ -249,6 +272,7 @@ class MoveProposer:
         return {event.validator: event.weight for event in self._watch.find(Accepted, job_id=self._job_id, draw=draw)}
 
     def _send(self, link: bytes, move: Move, signatures: list[bytes]) -> bool:
+        """Send a signed move, and return False if another member's move got on chain first."""
         history = self._client.history
         try:
             if isinstance(move, Certificate):

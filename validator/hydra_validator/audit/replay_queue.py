@@ -1,4 +1,8 @@
-"""Share a vote's time among accusers. A forged state can make a replay arbitrarily slow, at no cost to its accuser."""
+"""Share the time of a vote fairly among the parties whose accusations a validator must check by recomputing them.
+
+A forged state can make such a replay arbitrarily slow, at no cost to its accuser. In a plain queue, that would keep a
+true accusation from ever being heard.
+"""
 
 import asyncio
 import contextlib
@@ -7,8 +11,13 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
-MAX_SHARES = 8  # for six hostile members, one stranger and the true accuser; many honest ones must not dilute them
-MIN_SHARE_SECONDS = 10.0  # an interruption costs a new sandbox, which takes about as long
+MAX_SHARES = 8
+"""The most shares into which the time is divided.
+
+This suffices for six hostile members, one stranger and the true accuser. Many honest parties must not dilute it.
+"""
+MIN_SHARE_SECONDS = 10.0
+"""The smallest share. An interruption costs a new sandbox, which takes about as long to start."""
 
 
 class _Waiting(NamedTuple):
@@ -17,10 +26,11 @@ class _Waiting(NamedTuple):
 
 
 class ReplayQueue:
-    """Runs replays one at a time, and divides `seconds` of each vote equally among the parties that have accused.
+    """Runs the replays of accusations one at a time, and divides `seconds` of each vote equally among the accusers.
 
-    A *party* is the wallet of a member or of the sponsor. All strangers together are the party None, which gets ahead
-    of nobody and interrupts nobody. A party may exceed its share as long as no other is waiting for its own.
+    A *party* is the wallet of a committee member or of the sponsor. All other accusers together are the party None,
+    which gets ahead of nobody and interrupts nobody. A party may exceed its share as long as no other is waiting for
+    its own.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -33,7 +43,9 @@ class ReplayQueue:
         self._arrived = asyncio.Event()
 
     def divide(self, vote: int, parties: int) -> None:
-        """Set the number of `parties`. A new `vote` renews their shares."""
+        """Divide the time equally among this many accusing `parties`. A new `vote` number resets the time that each has
+        used.
+        """
         self._share = max(MIN_SHARE_SECONDS, self._seconds / min(parties, MAX_SHARES))
         if vote != self._vote:
             self._vote = vote
@@ -42,7 +54,10 @@ class ReplayQueue:
 
     @contextlib.asynccontextmanager
     async def turn(self, party: str | None, rank: tuple[int, ...]) -> AsyncIterator[None]:
-        """Wait for a turn. Parties that have some of their share left come first, and then the lowest rank."""
+        """Wait until it is the turn of one of a party's replays, and hold the turn while the context is active.
+
+        Parties that have some of their share left come first. Among those, the lowest `rank` does.
+        """
         own = _Waiting(party, rank)
         self._waiting.append(own)
         self._arrived.set()
@@ -58,7 +73,11 @@ class ReplayQueue:
             self._waiting.remove(own)
 
     async def until_displaced(self, party: str | None) -> None:
-        """Charge the passing time to the party that has the turn, and return when it must make way for another."""
+        """Return once the party whose replay is running has used up its share, and another party is waiting for its
+        own.
+
+        The caller runs this beside the replay, and then interrupts it. Only time spent in this call counts as used.
+        """
         self._charged_at = time.monotonic()
         while True:
             left = self._share - self._used[party]

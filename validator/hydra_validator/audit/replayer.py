@@ -1,7 +1,7 @@
-"""Work off a member's backlog of replays in the background, and accuse what is false.
+"""Recompute the gradients that a validator has drawn, in the background, and accuse on chain those that are false.
 
 Each drawn step is saved with the state before it, in the format of an accusation's evidence. The file stays until its
-replays have passed or its accusation is decided, so a member that is killed loses neither a draw nor a finding.
+replays have passed or its accusation is decided, so a validator that is killed loses neither a draw nor a finding.
 """
 
 import asyncio
@@ -37,16 +37,24 @@ class _Finding(NamedTuple):
 
 
 def work_of(record: records.StepRecord) -> StepWork:
-    """Return what sampling needs of a record, which may still be unchecked."""
+    """Return a step's number, its record's digest and each trainer's sample count.
+
+    The record may still be unchecked.
+    """
     samples = dict(zip(record.contributors, record.samples, strict=False))
     return StepWork(record.step, records.digest(record), samples)
 
 
 class Replayer:
-    """Runs the replays in `backlog`, and calls `on_convicted` with the wallets of their culprits.
+    """Recomputes the gradients in a validator's backlog, and sends an accusation to the chain when one is false.
+
+    Args:
+        resources: The job's files and sandboxes.
+        backlog: The queue of drawn replays.
+        on_convicted: Called with the wallets of the trainers that a replay has proved to be cheating.
 
     Attributes:
-        accused: The wallets that some accusation on chain convicts, as far as this member has judged.
+        accused: The wallets that some accusation on chain convicts, as far as this validator has judged.
     """
 
     def __init__(self, resources: JobResources, backlog: Backlog, on_convicted: Callable[[list[str]], None]) -> None:
@@ -64,42 +72,56 @@ class Replayer:
 
     @property
     def is_idle(self) -> bool:
-        """Whether all draws are replayed, and all findings are on chain that can be."""
+        """Whether no replay is waiting, and every false step found is accused on chain or cannot be for now."""
         return not self._backlog.replays and (not self._unsent or self._cannot_accuse)
 
     @property
     def evidence(self) -> set[str]:
-        """The CIDs of the evidence for all findings that are not decided yet."""
+        """The CIDs of the files that prove the false steps which this validator has found, and which are not yet
+        decided.
+        """
         return {finding.evidence for finding in (*self._unsent, *self._sent)}
 
     def file_of(self, record: bytes) -> Path:
-        """Return where to save a drawn step."""
+        """Return the file in which a drawn step and the state before it are saved, given the digest of the step's
+        record.
+        """
         return self._folder / record.hex()
 
     def draw(self, work: StepWork) -> list[Replay]:
-        """Return the replays of a step, unless they are already in hand. Save its file, and then call `add`."""
+        """Return the parts of a step to recompute, or nothing if the step is already queued or accused.
+
+        If there are any, save the step in `file_of` and then pass them to `add`.
+        """
         return [] if work.record in self._needed_records() else self._backlog.draw(work)
 
     def add(self, replays: Sequence[Replay]) -> None:
-        """Queue the replays of a saved step, and delete the file of any step that they replace."""
+        """Queue the replays of a step that is saved on disk, and delete the file of a step that they replace."""
         needed = self._needed_records()
         self._backlog.admit(replays)
         self._delete_unneeded(needed)
         self._has_work.set()
 
     async def restore(self) -> None:
-        """Take up the steps that an earlier process has saved."""
+        """Queue again the replays of the steps that were saved on disk before this validator restarted."""
         for work in await asyncio.to_thread(self._read_saved):
             self._backlog.add(self.draw(work))  # any of them may have crashed that process, or have been found false
 
     async def run(self) -> None:
-        """Work until canceled."""
+        """Run the queued replays and send accusations for the false ones, until canceled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_replaying())
             group.create_task(self._keep_accusing())
 
     async def replay_next(self) -> bool:
-        """Recompute one contribution, by itself or as the next part of a whole step. Return False if none is left."""
+        """Recompute one trainer's gradient from the backlog, by itself or as the next part of a whole step.
+
+        Returns:
+            False if the backlog is empty.
+
+        Raises:
+            HydraError: The replay could not be run. It has moved to the end of the queue.
+        """
         replay = self._backlog.next_replay()
         if replay is None:
             return False
@@ -126,7 +148,14 @@ class Replayer:
         return True
 
     def accuse(self, number: int, record: bytes, false: Refutation) -> None:
-        """Stop signing for the culprits of a step, and have the other members replay it too."""
+        """Act on a step that has proved false: report its culprits to the certifier, and queue an accusation for the
+        chain.
+
+        Args:
+            number: The zero-based number of the step.
+            record: The digest of the step's record.
+            false: The culprits, and the CID of the file with which other validators can confirm the finding.
+        """
         wallets = enrollment_of(self._watch.client, self._resources.job_id).wallets
         offenses = {wallets[peer]: offense.value for peer, offense in false.culprits.items()}
         self._unsent.append(_Finding(record, false.evidence, frozenset(offenses)))
@@ -163,7 +192,8 @@ class Replayer:
                 self._delete_unneeded({finding.record})
 
     def _has_unsent(self) -> bool:
-        """Take back the findings that a final round has covered, and return whether any finding awaits `_send`.
+        """Return whether any finding awaits `_send`, after taking back those whose accusations a final round has
+        covered.
 
         If the voters could not replay one in time, its culprit would otherwise be safe from this member for good.
         """
@@ -181,7 +211,7 @@ class Replayer:
         return bool(self._unsent)
 
     async def _send(self, finding: _Finding) -> None:
-        """Accuse a step, unless that would only tie up a bond."""
+        """Accuse a step, unless its culprits are already dealt with, so that this would only tie up a bond."""
         client = self._watch.client
         enrollment = enrollment_of(client, self._resources.job_id)
         dealt_with = enrollment.slashed.union(self._dismissed, *(each.culprits for each in self._sent))

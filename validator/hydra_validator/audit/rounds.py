@@ -1,4 +1,8 @@
-"""One round of a training job: the inputs that the chain names for it, and how a validator reads them."""
+"""Fetch and check the inputs of one round of a training job, which is one vote on the pay for the work so far.
+
+The inputs are the files with the newly certified steps (the *segments*), the files of open accusations, and the
+training state after the last certified step.
+"""
 
 import asyncio
 import contextlib
@@ -27,13 +31,24 @@ from hydra_validator.committee.judge import DELIVERY_SHARE
 from hydra_validator.committee.machine import is_own_failure
 
 STATE_SHARE = 1 / 4
-"""The part of a window for which anything else waits for the state at the head."""
+"""The share of the voting window for which other work waits for the state after the last certified step."""
 
 T = TypeVar("T")
 
 
 class TrainingRound:
-    """A round as the chain stood when it opened. Its methods fetch inputs, and raise StorageError if they cannot."""
+    """The inputs of one vote on a training job's pay, as the chain stood when the round opened.
+
+    The methods fetch and check those inputs, remember the outcomes, and raise StorageError if a file is unavailable.
+    Create an instance with `load`.
+
+    Attributes:
+        opened: The event that opened the round.
+        previous: The document of the latest final round, on whose pay this round builds.
+        head: The last certified step and its digests.
+        certifications: The certificates that no earlier round has paid.
+        accusations: The accusations that no earlier round has decided.
+    """
 
     def __init__(self, resources: JobResources, opened: RoundOpened, previous: settlements.SettlementDocument) -> None:
         client = resources.services.watch.client
@@ -53,7 +68,7 @@ class TrainingRound:
 
     @classmethod
     async def load(cls, resources: JobResources, opened: RoundOpened) -> "TrainingRound":
-        """Fetch the document of the final round before `opened`, and return the round."""
+        """Return the round that `opened` announces, after fetching the result document of the final round before it."""
         settled = resources.services.watch.find(RoundSettled, job_id=resources.job_id)
         earlier = [event for event in settled if event.round < opened.round]
         if not earlier:
@@ -64,7 +79,10 @@ class TrainingRound:
     # Reporting
 
     async def gather(self) -> None:
-        """Try once to fetch and check every input. `holdings` says how far that got, also if it is canceled."""
+        """Try once to fetch and check every input of the round. Failures are reported to the operator, and not raised.
+
+        `holdings` then says how far this got, also if it was canceled.
+        """
         state = asyncio.ensure_future(self._gather_state())
         accusations = (self._gather_accusation(accused, after=state) for accused in self.accusations)
         # What fails is missing, and never false. A stranger's input must not keep this validator from voting.
@@ -74,13 +92,20 @@ class TrainingRound:
                 self._resources.report(Notice(f"could not check an input: {error}"))
 
     async def count_replayed(self) -> int:
-        """Return how many certified steps a best-effort audit has replayed. A dropped step does not count."""
+        """Return how many of the job's certified steps this validator has recomputed in a hosted network's best-effort
+        audit.
+
+        A recomputed step that a restart has dropped does not count.
+        """
         segments = [await self.segment(index) for index in range(len(self.head.certifications))]
         certified = (record for segment in segments if segment for record in segment.records)
         return sum(self._resources.replayed_marker(record).exists() for record in certified)
 
     def holdings(self, replayed: int | None = None) -> VoterReport:
-        """Return this validator's report. `replayed` is the result of `count_replayed`, where that applies."""
+        """Return this validator's report for the first phase of the vote: what `gather` has found of each input.
+
+        `replayed` is the result of `count_replayed` in the last round on a hosted network, and otherwise None.
+        """
         segments = 0
         while self._segments.get(self.previous.segments + segments) is not None:
             segments += 1
@@ -131,18 +156,21 @@ class TrainingRound:
     # Computing the result
 
     def can_recompute(self, contested: VoteReports, jury: VoteReports) -> bool:
-        """Return whether a jury's vote has every input of the committee's."""
+        """Return whether the `jury` of an appeal holds every input of the committee's `contested` vote."""
         certified = len(self.certifications)
         has_findings = all(jury.hears(each.number) for each in self.accusations if contested.hears(each.number))
         has_model = jury.has_state() or not self._names_model(contested)
         return jury.segments(certified) >= contested.segments(certified) and has_findings and has_model
 
     async def inputs(self, vote: VoteReports, trusting: VoteReports | None = None) -> RoundInputs:
-        """Read what a vote includes.
+        """Return everything from which the round's result is computed, limited to the inputs that a vote includes.
+
+        This may recompute accused steps and store the final model.
 
         Args:
-            vote: The reports of the vote.
-            trusting: Reports whose findings and model are adopted if they `are_binding`. Otherwise both are computed.
+            vote: The voters' reports, which decide what is included.
+            trusting: If these reports are a jury's and have a quorum, their judgments of accusations and their model
+                are adopted instead of being computed.
         """
         jury = trusting if trusting and trusting.are_binding else None
         paid = await self.pay_inputs(vote)
@@ -170,7 +198,9 @@ class TrainingRound:
         )
 
     async def pay_inputs(self, vote: VoteReports) -> RoundInputs:
-        """Read only the segments that a vote includes. They decide the pay, and need no sandbox."""
+        """Like `inputs`, but read only the certified steps that a vote includes. They decide the pay, and need no
+        sandbox.
+        """
         segments = await self._read_segments(vote.segments(len(self.certifications)))
         return RoundInputs(
             job_id=self._resources.job_id,
@@ -190,8 +220,9 @@ class TrainingRound:
     async def _read_segments(self, count: int) -> list[PaidSegment]:
         """Return the round's first `count` segments, or those before an invalid one.
 
-        Anybody can delay a download for some seconds, by announcing its file and staying silent. One download after
-        another, that would add up to more than a window, and the jury would leave true work unpaid.
+        They are downloaded in parallel. Anybody can delay a download for some seconds, by announcing its file and
+        staying silent. One after another, that would add up to more than a voting window, and the jury would leave true
+        work unpaid.
         """
         indices = range(self.previous.segments, self.previous.segments + count)
         unread = (self.head.certifications[index] for index in indices if index not in self._segments)
@@ -213,7 +244,10 @@ class TrainingRound:
     # Single inputs
 
     async def segment(self, index: int) -> PaidSegment | None:
-        """Return the job's segment number `index`, or None if the committee has certified something invalid."""
+        """Fetch and validate the steps of the job's certificate number `index`, and return what they pay.
+
+        Returns None if the committee has certified a malformed file or steps that are not properly signed.
+        """
         if index not in self._segments:
             certification = self.head.certifications[index]
             steps = await self._resources.segment(certification)
@@ -239,7 +273,13 @@ class TrainingRound:
         return PaidSegment(samples, [step.metrics() for step in steps], digests)
 
     async def finding(self, accused: Accused) -> JudgedAccusation:
-        """Judge an accusation on this machine. Also raises CouldNotCheckError."""
+        """Decide an accusation by recomputing the accused work on this machine, and remember the outcome for
+        `holdings`.
+
+        Raises:
+            StorageError: The accusation's file is unavailable.
+            CouldNotCheckError: The sandbox crashed or ran out of time.
+        """
         judgment = await self._resources.judgment(accused)
         finding = JudgedAccusation()
         if judgment.culprits:
@@ -255,7 +295,11 @@ class TrainingRound:
         return False
 
     async def keep_state(self) -> str:
-        """Keep the state at the head for the other voters, and return the model's CID if the round is closing."""
+        """Save the training state after the last certified step, so that other voters can fetch it from this validator.
+
+        Returns:
+            The CID of the final model if the round opened after the end of work, and otherwise "".
+        """
         if self._model is None:
             settings = self._resources.settings
             head = self.head
@@ -264,7 +308,11 @@ class TrainingRound:
         return self._model
 
     async def trace(self) -> bytes:
-        """Return the trace of the round's draw. Only this needs the beacon, whose outage must not cost the model."""
+        """Run the model on the samples that the round's random seed selects, and return values from the backward pass.
+
+        The ballot holds a hash of them, which shows that this validator has really run the model. Only this method
+        needs the randomness beacon, so that the beacon's outage cannot cost the sponsor its model.
+        """
         if self._trace is None:
             # The seed did not exist when the state was certified, so nobody could prepare the trace.
             seed = await self._resources.services.watch.seed_after(self.opened)
@@ -273,7 +321,10 @@ class TrainingRound:
         return self._trace
 
     async def _at_head(self, subject: str, call: partial[T | None]) -> T:
-        """Run a call that returns None unless the journal has the state at the head, which is then downloaded."""
+        """Run a call that returns None if the journal lacks the last certified state.
+
+        If so, download it and try again.
+        """
         subject = f"{subject} in round {self.opened.round}"
         result = await self._resources.compute(subject, call)
         if result is None and await self._download_state():

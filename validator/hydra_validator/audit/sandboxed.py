@@ -1,7 +1,8 @@
 """Everything that reads a training job's graphs, samples and states. A validator calls these functions in a sandbox.
 
-A job has two sandboxes, so that following never waits for a replay. One keeps the follower between calls, and the
-other the model. A new child loads the model again, and its follower is resumed from the journal.
+A *sandbox* is a confined child process with limits on time and memory. A job has two, so that checking new steps never
+waits for a replay. One keeps the `Follower` between calls, and the other the model. After a crash, a new process loads
+the model again, or resumes the follower from the *journal*, which is the validator's checkpoints and steps on disk.
 """
 
 import functools
@@ -37,20 +38,24 @@ from hydra_node.runner.journal import Journal, checkpoint_interval
 from hydra_node.runner.replay import Offense, ReplayVerdict, replay_contribution, replay_in_parts, sampler_after
 from hydra_validator.audit.follower import Follower, RefutedStep
 
-MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
+MAX_OPERATIONS_PER_SECOND = 2e11
+"""More than any processor core achieves. A job that is too slow to audit at this speed is declined without a trial."""
 
 
 class FollowerLostError(HydraError):
-    """The child that followed the job has been replaced."""
+    """The sandbox no longer has the training state that it was following, as after a crash. Following must resume."""
 
 
 class JobSettings(NamedTuple):
-    """The description of a job that a validator passes to each call in its sandbox.
+    """The description of a training job that a validator passes to each function that it calls in a sandbox.
 
     Attributes:
-        terms: The job's TrainingTerms as JSON, because amounts of tokens exceed MessagePack's integers.
-        journal: The folder of the validator's journal.
-        tag: The prefix of the pins that are deleted when the job ends.
+        job_id: The job's ID.
+        spec: The job's spec.
+        terms: The job's `TrainingTerms` as JSON, because amounts of tokens exceed MessagePack's integers.
+        device: Where to run the model: "cpu", or "opencl:N" for a GPU.
+        journal: The folder with the validator's checkpoints and steps of the job.
+        tag: The prefix of the tags under which the sandbox pins files. They are deleted when the job ends.
     """
 
     job_id: int
@@ -62,7 +67,14 @@ class JobSettings(NamedTuple):
 
 
 class OfferedStep(NamedTuple):
-    """A step of a `launch`, with the `views` since the last step. It `is_stored` if it comes from the journal."""
+    """A training step that a validator has obtained, but has not checked yet.
+
+    Attributes:
+        launch: The number of the swarm's run, between two restarts, to which the step belongs.
+        views: The changes of the swarm's membership since the previous step.
+        entry: The step's log entry, with its signed record and its summed gradient.
+        is_stored: Whether it comes from the validator's own journal, and not from a peer.
+    """
 
     launch: int
     views: list[Entry]
@@ -71,21 +83,32 @@ class OfferedStep(NamedTuple):
 
 
 class AppliedStep(msgspec.Struct, tag=True):
-    """A step that was applied, and the digest of the `state` after it."""
+    """The outcome of a successful `check`: the `step`, and the digest of the training `state` after it was applied."""
 
     step: SignedStep
     state: bytes
 
 
 class Refutation(msgspec.Struct, tag=True):
-    """A false step: the offense of each culprit's peer, and the CID of the file that proves it."""
+    """The finding that a training step is false.
+
+    Attributes:
+        culprits: The offense of each trainer that signed something false, by peer ID.
+        evidence: The CID of the file with which anybody can confirm that.
+    """
 
     culprits: dict[str, Offense]
     evidence: str
 
 
 class ReplayProgress(NamedTuple):
-    """Whether a replay `is_finished`, the processor `seconds` that it has taken so far, and what it has `refuted`."""
+    """How far the recomputation of a gradient or of a whole step has got after one call of `replay`.
+
+    Attributes:
+        is_finished: Whether there is a verdict. A whole step takes several calls.
+        seconds: The processor time that the replay has taken so far.
+        refuted: What is false, or None if nothing has proved false.
+    """
 
     is_finished: bool
     seconds: float
@@ -96,18 +119,23 @@ class ReplayProgress(NamedTuple):
 
 
 def working_bytes(settings: JobSettings) -> int:
-    """Validate the graphs, and return `profiler.working_bytes`. Raises HydraError."""
+    """Validate a job's computation graphs, and return the bytes of working memory that running them takes.
+
+    Raises:
+        HydraError: The graphs are invalid.
+    """
     return profiler.working_bytes(_open_program(settings))
 
 
 def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
-    """Read every sample, and try the model.
+    """Validate every sample of a job and time its model, so that a validator can decide whether to accept the job.
 
     Returns:
-        The samples per second that this machine replays, and its seconds for the costliest step.
+        The samples per second that this machine recomputes, and its seconds for the costliest possible step.
 
     Raises:
-        HydraError: An input is invalid, or this machine is too small, or no machine could keep the `window`.
+        HydraError: An input is invalid, this machine is too small, or no machine could audit the job within its voting
+            `window` of so many seconds.
     """
     with PipedClient() as ipfs:
         job = _open_job(ipfs, settings)
@@ -119,7 +147,7 @@ def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
 
 @functools.lru_cache(maxsize=1)
 def _open_program(settings: JobSettings) -> Program:
-    """Checking and planning the graphs takes seconds, and the child that has tried a job usually goes on with it."""
+    """Return the job's program. It is cached: planning takes seconds, and the process of the trial usually goes on."""
     return open_program(PipedClient(), settings.spec)
 
 
@@ -163,7 +191,7 @@ class _StepReplay:
 
 
 class _Loaded:
-    """What a child keeps between calls."""
+    """What a sandbox's process keeps between calls."""
 
     def __init__(self, settings: JobSettings) -> None:
         self.ipfs = PipedClient()
@@ -188,12 +216,16 @@ _load = functools.lru_cache(maxsize=1)(_Loaded)
 
 
 def prepare(settings: JobSettings) -> None:
-    """Open the job, so that the first step need not wait for it."""
+    """Open a job's program and samples in this sandbox in advance, so that checking the first step need not wait."""
     _load(settings)
 
 
 def import_state(settings: JobSettings, folder: str, step: int, digest: bytes) -> bool:
-    """Save the state after `step` steps, and return True, if the journal in `folder` leads to one with `digest`."""
+    """Rebuild a training state from a peer's journal that was downloaded to `folder`, and add it to the own journal.
+
+    Returns:
+        Whether the peer's journal leads to a state with this `digest` after `step` steps. If not, nothing is added.
+    """
     loaded = _load(settings)
     state = Journal(Path(folder)).rebuild(loaded.job.program, step, digest)
     if state is not None:
@@ -202,7 +234,13 @@ def import_state(settings: JobSettings, folder: str, step: int, digest: bytes) -
 
 
 def resume(settings: JobSettings, step: int, digest: bytes, swarm: bytes, roster: Roster) -> bool:
-    """Follow a launch from the state with `digest` after `step` steps. Return False if the journal lacks it."""
+    """Begin to check a job's steps from the training state with this `digest` after `step` steps.
+
+    `swarm` and `roster` identify the current run of the trainers' swarm, and its first members.
+
+    Returns:
+        False if the validator's journal cannot rebuild that state.
+    """
     loaded = _load(settings)
     loaded.rewound = None
     state = loaded.journal.rebuild(loaded.job.program, step, digest)
@@ -212,7 +250,14 @@ def resume(settings: JobSettings, step: int, digest: bytes, swarm: bytes, roster
 
 
 def locate(settings: JobSettings, offer: OfferedStep, digest: bytes) -> None:
-    """Run `Follower.locate` and store the step. Raises InvalidStepError or FollowerLostError."""
+    """After `resume`, find the place in the swarm's log from the last certified step `offer`, and store that step.
+
+    `digest` is the digest of that step's record on chain. See `Follower.locate`.
+
+    Raises:
+        InvalidStepError: The offer is another step, or does not belong to this run of the swarm.
+        FollowerLostError: `resume` must be called first.
+    """
     loaded = _load(settings)
     loaded.require_follower().locate(offer.views, offer.entry, digest)
     loaded.journal.add_proof(offer.launch, offer.views, offer.entry)
@@ -221,10 +266,15 @@ def locate(settings: JobSettings, offer: OfferedStep, digest: bytes) -> None:
 def check(
     settings: JobSettings, offer: OfferedStep, trainers: frozenset[str], save_as: str, *, floor: int, keep: list[int]
 ) -> AppliedStep | Refutation:
-    """Run `Follower.check`, and store the step or the evidence against it.
+    """Check the signatures of the next training step and apply it. Then store the step, or the evidence against it.
 
-    If the step was drawn, it is also saved for `replay` in the file `save_as`, which is otherwise empty.
-    The journal must still reach the step `floor`, and retain the checkpoints of the steps in `keep`.
+    Args:
+        settings: The job.
+        offer: The step.
+        trainers: The peer IDs whose signatures are backed by stake.
+        save_as: The file in which to save the step and the state before it for `replay`, or "" if it was not drawn.
+        floor: The earliest step whose state the journal must still be able to rebuild.
+        keep: The steps whose checkpoints the journal must retain.
 
     Raises:
         InvalidStepError: The step cannot be certified. Nothing has changed.
@@ -244,17 +294,25 @@ def check(
 
 
 def rewind(settings: JobSettings, step: int, digest: bytes) -> None:
-    """Prepare `apply_certified` for the steps that follow the state with `digest` after `step` steps."""
+    """Load the earlier training state with this `digest` after `step` steps, from which `apply_certified` goes on."""
     loaded = _load(settings)
     loaded.rewound = loaded.journal.rebuild(loaded.job.program, step, digest)
 
 
 def apply_certified(settings: JobSettings, certified: SignedStep, entry: Entry, save_as: str) -> None:
-    """Like `check`, for a step that the chain already names. Neither the follower nor the journal changes.
+    """Apply a certified step that this validator has missed to the state that `rewind` has loaded.
+
+    Neither the follower nor the journal changes.
+
+    Args:
+        settings: The job.
+        certified: The step as the certificate names it.
+        entry: A peer's log entry with the step's summed gradient.
+        save_as: The file in which to save the step and the state before it for `replay`, or "" if it was not drawn.
 
     Raises:
         InvalidStepError: `entry` does not hold the result of that step.
-        FollowerLostError: The state before it is not available.
+        FollowerLostError: The state before the step is not available.
     """
     state = _load(settings).rewound
     if state is None:
@@ -278,18 +336,21 @@ def _save(file: str, step: SignedStep, before: TrainState) -> None:
 
 
 def load_model(settings: JobSettings) -> int:
-    """Load the model unless that is done, and return its number of trainable parameters."""
+    """Load the job's model in this sandbox unless that is done, and return its number of trainable parameters."""
     return _load(settings).model.size
 
 
 def measure(settings: JobSettings) -> float:
-    """Return the samples per second that this machine replays."""
+    """Time the job's model, and return how many samples per second this machine can recompute."""
     loaded = _load(settings)
     return profiler.measure(loaded.model, loaded.job.samples)
 
 
 def replay(settings: JobSettings, file: str, peer: str | None) -> ReplayProgress:
-    """Recompute one contribution of a saved step: that of `peer`, or else the next part of the whole step.
+    """Recompute one gradient of the step that is saved in `file`, and compare it with what its trainer has signed.
+
+    That is the gradient of `peer`. If `peer` is None, each call does the next part of the whole step, so that more
+    urgent work can use the sandbox in between. If something is false, the evidence is stored.
 
     Raises:
         InvalidStepError: The sponsor's samples cannot be read.
@@ -334,16 +395,20 @@ def _read_saved(loaded: _Loaded, file: str) -> tuple[SignedStep, TrainState]:
 
 
 def judge(settings: JobSettings, case: accusations.Case) -> accusations.Judgment:
-    """Replay an accusation. Raises StorageError."""
+    """Decide an accusation by recomputing the accused work, and return who is guilty, if anybody.
+
+    Raises StorageError.
+    """
     loaded = _load(settings)
     return accusations.judge(loaded.ipfs, loaded.job, loaded.model, case)
 
 
 def keep_state(settings: JobSettings, step: int, digest: bytes, *, closing: bool) -> str | None:
-    """Keep the state with `digest` after `step` steps for the other voters.
+    """Save the training state with this `digest` after `step` steps as a checkpoint, which other voters can fetch.
 
     Returns:
-        The CID of the stored model if the round is `closing`, and otherwise "". None if the journal lacks the state.
+        None if the journal cannot rebuild the state. Otherwise the CID of the stored final model if the round is
+        `closing`, that is, after the end of work, and "" if it is not.
     """
     loaded = _load(settings)
     program = loaded.job.program
@@ -359,7 +424,11 @@ def keep_state(settings: JobSettings, step: int, digest: bytes, *, closing: bool
 
 
 def trace(settings: JobSettings, step: int, digest: bytes, seed: bytes) -> bytes | None:
-    """Return the trace of the samples that `seed` draws at a state, or None if the journal lacks the state."""
+    """Run the model on one micro-batch that `seed` selects, and return values from the backward pass as proof of work.
+
+    The model has the weights of the state with this `digest` after `step` steps. The result is None if the journal
+    cannot rebuild that state.
+    """
     loaded = _load(settings)
     job = loaded.job
     state = loaded.journal.rebuild(job.program, step, digest)

@@ -1,8 +1,10 @@
-"""To whom a committee member gives a job's seats. Sans-IO: observations and monotonic seconds in, decisions out.
+"""Decide which trainers get the *seats* of a job, which are its limited places for trainers.
 
-A free seat goes to the first waiting trainer that is online, in the order of the lots. A trainer loses its seat only
-for what a member has seen for itself: the trainer is absent, or has failed in a turn alone. To be missing from the
-steps is no reason, because the leader decides whose work they include.
+A free seat goes to the first waiting trainer that is online, in the random order of the `Lottery`. A trainer loses its
+seat only for what a committee member has seen for itself: the trainer is absent, or has failed in a turn alone. To be
+missing from the steps is no reason, because the swarm's leader decides whose work they include.
+
+This module does no I/O: observations and monotonic seconds go in, and decisions come out.
 """
 
 import hashlib
@@ -18,20 +20,34 @@ from hydra_validator.audit.certifier import GATHER_SECONDS
 from hydra_validator.audit.timing import AuditTiming
 
 MIN_OBSERVATIONS = 10
-"""How often a member must have found a trainer absent. A member that was suspended has seen nothing meanwhile."""
+"""How often a committee member must have found a trainer offline before that can cost the trainer its seat.
+
+Elapsed time alone is not enough, because a member that was suspended has seen nothing meanwhile.
+"""
 PAGE_SIZE = 32
+"""How many further waiting trainers are polled at a time. See `applicants_to_poll`."""
 PAGE_SECONDS = 10
+"""How long the same `PAGE_SIZE` waiting trainers are polled before the next ones are."""
 
 
 class Lottery:
-    """The random order of a job's trainers. Every committee member computes the same one."""
+    """The random order of a job's trainers, which every committee member computes alike from the chain.
+
+    The first trainers that are online get the job's seats, and the very first leads the swarm. A leader chooses who
+    works and who sums, so neither a chosen key nor a fast script must win that place. A trainer's *lot* is therefore a
+    hash of its wallet and of the randomness beacon's first seed after it joined, which needed the job's stake. It keeps
+    that lot for the whole job: neither joining again nor forcing a restart draws another.
+    """
 
     def __init__(self) -> None:
         # By event and not by wallet, because a reorganization of the chain can move a join to another seed.
         self._lots: dict[TrainerJoined, bytes] = {}
 
     async def draw(self, enrollment: JoinedTrainers, seed_after: Callable[[TrainerJoined], Awaitable[bytes]]) -> None:
-        """Draw the lots that are missing, waiting for each seed. Raises whatever `seed_after` does."""
+        """Give each trainer that has joined its random place in the order, unless it has one.
+
+        `seed_after` waits for the beacon's first seed after a trainer's joining. Its errors are passed on.
+        """
         # In the chain's order, and also for those who have left. One that returns would otherwise wait behind a
         # latecomer's seed, and hold up the first roster until honest trainers give up.
         for joined in enrollment.first_joins.values():
@@ -40,12 +56,18 @@ class Lottery:
                 self._lots[joined] = hashlib.sha256(seed + f"lot:{joined.job_id}:{joined.trainer}".encode()).digest()
 
     def order(self, enrollment: JoinedTrainers) -> list[str]:
-        """Return the wallets of the seated and waiting trainers whose lot is drawn, beginning with the winner."""
+        """Return the wallets of the job's working and waiting trainers in their random order, the winner first.
+
+        Trainers for which `draw` has not finished are left out.
+        """
         drawn = [joined for joined in _applications(enrollment) if joined in self._lots]
         return [joined.trainer for joined in sorted(drawn, key=self._lots.__getitem__)]
 
     def is_drawing(self, enrollment: JoinedTrainers, closes_at: float, now: int) -> bool:
-        """Return whether a trainer may still apply in time, or has done so and lacks its lot. Times are the chain's."""
+        """Return whether the first order of the trainers is still incomplete at the chain time `now`.
+
+        It is until applications close at `closes_at`, and until everybody who applied by then has a place in the order.
+        """
         in_time = (joined for joined in _applications(enrollment) if joined.timestamp <= closes_at)
         return now < closes_at or any(joined not in self._lots for joined in in_time)
 
@@ -55,10 +77,17 @@ def _applications(enrollment: JoinedTrainers) -> list[TrainerJoined]:
 
 
 def applicants_to_poll(queue: Sequence[str], online: Collection[str], seats: int, unix_time: float) -> set[str]:
-    """Return whom to ask for a status now: the first in the `queue` that were `online`, and one page of the queue.
+    """Return which of the trainers that are waiting for a place in a job to ask now whether they are online.
 
-    Any number may apply, so polling all would let the seated trainers' statuses go stale. The pages rotate, or offline
-    applicants with good lots would hide the others. They follow the wall clock, so that members see the same page.
+    Any number may apply, so polling all would let the statuses of the working trainers go stale. The result is the best
+    applicants that were online, and one page of the queue. The pages rotate, or offline applicants at the front would
+    hide the others. They follow the wall clock, so that all committee members see the same page.
+
+    Args:
+        queue: The waiting trainers, best first.
+        online: The trainers that have answered recently.
+        seats: The job's number of places.
+        unix_time: The wall clock in seconds.
     """
     pages = max(1, math.ceil(len(queue) / PAGE_SIZE))
     start = int(unix_time / PAGE_SECONDS) % pages * PAGE_SIZE
@@ -68,15 +97,17 @@ def applicants_to_poll(queue: Sequence[str], online: Collection[str], seats: int
 
 @dataclass(frozen=True, slots=True)
 class SeatView:
-    """What a member sees of a job's seats. Trainers are named by their wallets.
+    """What one committee member currently knows about a job's seats, which are its places for trainers.
+
+    Trainers are named by their wallet addresses.
 
     Attributes:
-        head: The job's head.
-        seated: The trainers that have a seat, each with the launch during which it got it.
-        waiting: The other trainers that have the job's stake, in the order of their lots.
+        head: The job's certified progress, with its restarts.
+        seated: The trainers that have a seat, each with the launch (the run of the swarm) during which it got it.
+        waiting: The other trainers that have the job's stake, in the order of the `Lottery`.
         online: The trainers that tell this member that they are ready to work.
         offers: How often the committee has given or offered a seat to each trainer.
-        is_drawing: Whether lots are still to be drawn for the first seats.
+        is_drawing: Whether the order of the applicants for the first seats is still to be drawn.
         is_closing: Whether trainers must stop, because the job was canceled or nears its deadline.
     """
 
@@ -90,7 +121,11 @@ class SeatView:
 
 
 class SeatAllocator:
-    """One member's view of a job's seats, from which it proposes and endorses seatings."""
+    """Decides for one committee member which trainers should have the limited places, or *seats*, of a training job.
+
+    It fills free seats from the waiting trainers, and replaces those that stay offline. A decision is a `Seating`,
+    which lists all trainers with a seat, and needs the signatures of a quorum.
+    """
 
     def __init__(self, timing: AuditTiming, now: float) -> None:
         self._timing = timing
@@ -102,7 +137,9 @@ class SeatAllocator:
         self._disputed_seconds = 0.0  # for which a seating has been due without finding a quorum
 
     def observe(self, view: SeatView, now: float) -> None:
-        """Note the latest view. Call this regularly, since it also lets time pass."""
+        """Record which trainers are seated, waiting and online. Call this regularly, since it also counts their
+        absence.
+        """
         elapsed = min(now - self._observed_at, self._timing.clock.seat_seconds / MIN_OBSERVATIONS)
         self._count_absence(view, elapsed)
         has_moved = view.seated != self._view.seated
@@ -130,12 +167,14 @@ class SeatAllocator:
             self.excuse(wallet for wallet in view.seated if self._offers_to(wallet) > 1)
 
     def excuse(self, wallets: Iterable[str]) -> None:
-        """Forget the absence of trainers so far, for example because they have contributed to a step."""
+        """Reset the time for which these trainers count as offline, for example because they have contributed to a
+        step.
+        """
         for wallet in wallets:
             self._absent_seconds.pop(wallet, None)
 
     def propose(self) -> Seating | None:
-        """Return the seating to propose, if one is due."""
+        """Return the new list of the job's trainers for this member to propose now, or None if no change is due."""
         # Trainers could hide from different members, so that no two members agree on the list of the idle ones. In a
         # dispute, each proposal therefore tries another seating, such as the removal of only one of them.
         options = list(dict.fromkeys(tuple(each.trainers) for each in self._options()))
@@ -143,11 +182,12 @@ class SeatAllocator:
         return Seating(list(options[self._proposals % len(options)])) if options else None
 
     def endorses(self, seating: Seating) -> bool:
-        """Return whether this member would sign another one's proposal."""
+        """Return whether this member would sign a new list of the job's trainers that another member has proposed."""
         return seating in self._options()
 
     @property
     def _dispute_rounds(self) -> int:
+        """For how many timeouts a change of the seats has been due without finding a quorum."""
         return int(self._disputed_seconds / (GATHER_SECONDS + self._timing.patience))
 
     def _options(self) -> Iterator[Seating]:

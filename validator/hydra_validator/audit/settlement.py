@@ -1,8 +1,9 @@
 """The result of a training job's round: who is paid, who is slashed, and which accusations fail. Pure functions.
 
-Each voter's report holds the outcome of everything that runs the model: the replay of each accusation, and the model's
-CID. A jury adopts the outcomes that a quorum has reported, so its ballots need no replay and no state. However slow
-those are, and whomever they were shown to, honest jurors cast the same ballot.
+A *round* is one vote on the work so far. Its pay follows from the *segments*, which are the files with the certified
+steps. Each voter first publishes a `VoterReport` with the outcome of everything that runs the model: the replay of each
+accusation, and the model's CID. A jury adopts the outcomes that a quorum has reported, so its ballots need no replay
+and no state. However slow those are, and whomever they were shown to, honest jurors cast the same ballot.
 """
 
 from collections import Counter
@@ -23,13 +24,21 @@ from hydra_node.protocol.settlements import AccusationVerdict, SettlementDocumen
 from hydra_node.runner.accusations import Judgment
 from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, MAX_REPORT_BYTES, ProposedResult, VoteInputs, reimburse
 
-MAX_PENALTIES = 64  # the contract's limit on the penalties in one result
-MAX_FALSE_STEPS = 1024  # the most false steps that a settlement document names
+MAX_PENALTIES = 64
+"""The contract's limit on the convictions and dismissed accusations in one result."""
+MAX_FALSE_STEPS = 1024
+"""The most false steps that a round's result document names."""
 
 
 @dataclass(frozen=True, slots=True)
 class PaidSegment:
-    """What a round needs of a valid segment: each peer's samples, and the metrics of each step."""
+    """What the computation of pay needs from a *segment*, which is the run of steps that one certificate covers.
+
+    Attributes:
+        samples: The number of samples that each trainer has computed in those steps, by peer ID.
+        metrics: The training metrics of each step, for the job's loss curve.
+        records: The digests of the steps' records.
+    """
 
     samples: Mapping[str, int]
     metrics: Sequence[StepMetrics]
@@ -38,21 +47,22 @@ class PaidSegment:
 
 @dataclass(frozen=True, slots=True)
 class RoundInputs:
-    """Everything that a round's result depends on.
+    """Everything on which the result of one round of a training job depends. Equal inputs give an identical result.
 
     Attributes:
         job_id: The job's ID.
         steps: The job's total number of steps.
         rate: The job's pay per sample, in wei.
-        wallets: The wallet of each trainer's peer.
+        wallets: The wallet of each trainer, by peer ID.
         previous: The document of the latest final round.
-        segments: The segments certified since the latest final round, up to the first that is unavailable or invalid.
+        segments: The runs of steps that were certified since that round, up to the first that is unavailable or
+            invalid.
         is_cut_short: Whether a segment is unavailable or invalid, which ends the job.
         judgments: The judgment of each new accusation, by its number.
         false_steps: The accused steps that are false and certified.
-        model: The CID of the model at the head, if the round names one.
+        model: The CID of the model after the last certified step, or "" if the round names none.
         slashed: The wallets that earlier rounds have slashed.
-        replayed_steps: The number of certified steps that a best-effort audit has replayed, if the vote reports one.
+        replayed_steps: How many certified steps a hosted network's validator has recomputed, if the vote reports that.
     """
 
     job_id: int
@@ -70,7 +80,7 @@ class RoundInputs:
 
 
 def rewards(inputs: RoundInputs) -> dict[str, int]:
-    """Return the cumulative pay in wei, by lowercase wallet: the job's rate for each sample in a certified record."""
+    """Return each trainer's total pay so far in wei, by lowercase wallet: the job's rate for each certified sample."""
     total = Counter(inputs.previous.rewards())
     for wallet, samples in _new_samples(inputs).items():
         total[wallet] += samples * inputs.rate
@@ -78,7 +88,11 @@ def rewards(inputs: RoundInputs) -> dict[str, int]:
 
 
 def penalties(judgments: Mapping[int, Judgment], slashed: frozenset[str] = frozenset()) -> list[AccusationVerdict]:
-    """Return a result's penalties: each culprit with the first accusation that names it, then each dismissal."""
+    """Return the convictions and dismissals that follow from the judged accusations, as a round's result lists them.
+
+    Each cheat comes with the first accusation that names it, unless it was `slashed` earlier. The accusations that
+    prove nothing follow. The list ends after `MAX_PENALTIES`.
+    """
     accused_by: dict[str, int] = {}
     for number in sorted(judgments):
         for wallet in sorted(judgments[number].culprits.keys() - slashed):
@@ -89,7 +103,10 @@ def penalties(judgments: Mapping[int, Judgment], slashed: frozenset[str] = froze
 
 
 def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
-    """Return a round's result and its dag-cbor document. `pay` is `rewards`, less what a challenger is reimbursed."""
+    """Return the result of a training round for the chain, and the DAG-CBOR document from which trainers claim.
+
+    `pay` is each wallet's total in wei: the result of `rewards`, after any reimbursement of a challenger.
+    """
     previous = inputs.previous
     statements = _statements(inputs)
     samples = {statement.account: statement.samples for statement in statements}
@@ -113,7 +130,12 @@ def settle(inputs: RoundInputs, pay: Mapping[str, int]) -> tuple[Result, bytes]:
 
 
 class Ruling(NamedTuple):
-    """A voter's decision: the cumulative `pay` in wei, and whether the backers of an appealed result are slashed."""
+    """A voter's decision in a round of a training job.
+
+    Attributes:
+        pay: The total wei that each wallet has earned so far.
+        is_fault: Whether an appealed result is provably false, so that the validators who voted for it are slashed.
+    """
 
     pay: dict[str, int]
     is_fault: bool = False
@@ -122,16 +144,19 @@ class Ruling(NamedTuple):
 def rule_on_appeal(
     own: RoundInputs, theirs: RoundInputs | None, contested: ProposedResult, fee: int, *, pay_only: bool = False
 ) -> Ruling:
-    """Decide an appeal. The committee is at fault only if its result is false on its own inputs.
+    """Return a juror's decision on an appeal: the pay, with the challenger reimbursed, and whether to slash the
+    committee.
+
+    The committee is at fault only if its result is false on its own inputs.
 
     Args:
         own: The inputs of the jury's vote.
-        theirs: The inputs of the committee's vote, or None if the jury lacks some of its segments, which proves
+        theirs: The inputs of the committee's vote, or None if the jury lacks some of its certified steps, which proves
             nothing.
         contested: The committee's result and its challenger.
         fee: The job's validator fee in wei, which is the most that the challenger is reimbursed.
-        pay_only: Whether only the segments of `theirs` are the committee's. They alone decide the pay, so withholding
-            an accusation or the model does not excuse a false payment.
+        pay_only: Whether only the certified steps in `theirs` are the committee's. They alone decide the pay, so
+            withholding an accusation or the model does not excuse a false payment.
     """
     if theirs is None:
         return Ruling(reimburse(rewards(own), own.previous.rewards(), contested.challenger, fee // LOST_INPUT_DIVISOR))
@@ -173,7 +198,12 @@ T = TypeVar("T")
 
 
 class JudgedAccusation(msgspec.Struct, frozen=True, array_like=True):
-    """The `judgment` of an accusation, and whether the step that it refutes `is_certified`."""
+    """A validator's finding about an accusation against a training step.
+
+    Attributes:
+        judgment: Who has signed something false. It names nobody if the accusation proves nothing.
+        is_certified: Whether the false step is among the certified ones, and so has affected the model.
+    """
 
     judgment: Judgment = Judgment()
     is_certified: bool = False
@@ -190,14 +220,18 @@ class _Encoded(msgspec.Struct, array_like=True, omit_defaults=True):
 
 
 class VoterReport(msgspec.Struct, frozen=True):
-    """One voter's report. It says nothing about an accusation that the voter had no time or no means to replay.
+    """What one validator publishes in the first phase of a vote on a training job: which inputs it holds, and its
+    findings.
+
+    It says nothing about an accusation that the validator had no time or no means to recompute.
 
     Attributes:
-        segments: How many of the new segments precede the first that it has found withheld or invalid.
-        findings: The voter's judgment of each accusation, by the accusation's number.
-        undelivered: The accusations whose file was withheld. Never one that has failed in this voter's sandbox.
-        model: None without the state at the round's head. Otherwise the model's CID, or "" in an interim round.
-        replayed_steps: How many certified steps the voter has replayed. None except at the end of a best-effort audit.
+        segments: How many of the new certificates' files precede the first that it has found withheld or invalid.
+        findings: Its judgment of each accusation, by the accusation's number.
+        undelivered: The accusations whose file was withheld. Never one that has failed in this validator's sandbox.
+        model: None if it lacks the state after the last certified step. Otherwise the final model's CID, or "" while
+            the job is still running.
+        replayed_steps: How many certified steps it has recomputed. None except in the last round on a hosted network.
     """
 
     segments: int = 0
@@ -207,7 +241,9 @@ class VoterReport(msgspec.Struct, frozen=True):
     replayed_steps: int | None = None
 
     def encode(self) -> bytes:
-        """Return the report, without its last findings if the contract would refuse it with them."""
+        """Return the report as bytes for the chain. The last findings are dropped if it would exceed the contract's
+        limit.
+        """
         report = _Encoded(self.segments, list(self.findings.items()), self.undelivered, self.model, self.replayed_steps)
         while True:
             data = msgspec.msgpack.encode(report, order="deterministic")
@@ -217,7 +253,7 @@ class VoterReport(msgspec.Struct, frozen=True):
 
     @staticmethod
     def decode(data: bytes) -> "VoterReport | None":
-        """Return a stranger's report, or None if it is malformed."""
+        """Decode a report that any validator has put on chain. Returns None if it is malformed."""
         try:
             raw = decode_canonical(data, _Encoded)
         except InvalidEvidenceError:
@@ -225,16 +261,22 @@ class VoterReport(msgspec.Struct, frozen=True):
         return VoterReport(raw.segments, dict(raw.findings), raw.undelivered, raw.model, raw.replayed_steps)
 
     def upholds(self, number: int) -> bool:
-        """Return whether this voter has found that an accusation convicts somebody."""
+        """Return whether this voter has found that the accusation with this number proves a trainer guilty."""
         return number in self.findings and bool(self.findings[number].judgment.culprits)
 
     def dismisses(self, number: int) -> bool:
-        """Return whether this voter would burn an accusation's bond."""
+        """Return whether this voter has found the accusation with this number baseless or its file withheld.
+
+        If a quorum has, the accuser loses its bond.
+        """
         return (number in self.findings or number in self.undelivered) and not self.upholds(number)
 
 
 class VoteReports:
-    """The well-formed reports of one vote, with their weights."""
+    """Combines all voters' reports in one vote on a training job, to decide which inputs its result is computed from.
+
+    An input is left out only if a quorum lacks it. Malformed reports are ignored.
+    """
 
     def __init__(self, vote: VoteInputs) -> None:
         decoded = [(weight, VoterReport.decode(data)) for weight, data in vote.reports]
@@ -243,39 +285,54 @@ class VoteReports:
 
     @property
     def are_binding(self) -> bool:
-        """Whether ballots adopt the reported outcomes. Members never do, since their stake backs what they vote for."""
+        """Whether voters adopt the reported findings instead of computing their own, as a jury does once a quorum
+        reports.
+
+        Committee members never do, since their stake backs what they vote for.
+        """
         return self._vote.by_jury and self._has_quorum(lambda _: True)
 
     def segments(self, certified: int) -> int:
-        """Return how many of the newly `certified` segments count: all before the first that a quorum lacks."""
+        """Return how many of the round's `certified` new certificates are paid: all before the first that a quorum
+        lacks.
+        """
         return sum(map(self._has_segment, range(certified)))
 
     def hears(self, number: int) -> bool:
-        """Return whether the result depends on an accusation's finding."""
+        """Return whether the accusation with this number must be decided on its merits for the round's result.
+
+        For a committee, it must unless a quorum has not found it true. For a jury, a quorum must agree on a finding.
+        """
         if self.are_binding:
             return self.finding(number) is not None
         return not self._has_quorum(lambda held: not held.upholds(number))
 
     def dismisses(self, number: int) -> bool:
-        """Return whether an accusation loses its bond. One that is neither heard nor dismissed has no effect."""
+        """Return whether a quorum has found the accusation with this number baseless or withheld, which costs its bond.
+
+        An accusation that is neither heard nor dismissed has no effect.
+        """
         return self._has_quorum(lambda held: held.dismisses(number))
 
     def has_state(self) -> bool:
-        """Return whether the state at the head is among the inputs."""
+        """Return whether the training state after the last certified step counts as available in this vote."""
         if self.are_binding:
             return self.model() is not None
         return not self._has_quorum(lambda held: held.model is None)
 
     def finding(self, number: int) -> JudgedAccusation | None:
-        """Return the finding that a quorum has reported for an accusation, if any."""
+        """Return the judgment of the accusation with this number on which a quorum of the voters agrees, or None."""
         return self._agreed(lambda held: held.findings.get(number))
 
     def model(self) -> str | None:
-        """Return the model that a quorum has reported, if any."""
+        """Return the final model's CID on which a quorum of the voters agrees, or None.
+
+        It is "" before the last round.
+        """
         return self._agreed(lambda held: held.model)
 
     def replayed_steps(self) -> int | None:
-        """Return the number of replayed steps that a quorum has reported, if any."""
+        """Return the number of recomputed steps on which a quorum of the voters agrees, or None."""
         return self._agreed(lambda held: held.replayed_steps)
 
     def _has_segment(self, index: int) -> bool:

@@ -1,4 +1,7 @@
-"""The times that a member keeps in one job. They follow from the chain's clock and from the member's own speed."""
+"""The timeouts of one committee member in one training job.
+
+They follow from the chain's timing and the member's speed.
+"""
 
 from dataclasses import dataclass
 from functools import cached_property
@@ -10,11 +13,21 @@ from hydra_node.protocol.jobs import certification_timing, estimate
 from hydra_node.protocol.jobs.registration import closing_seconds
 
 MAX_STALL_DOUBLINGS = 2
+"""How often the time allowed for computing a step may double, after restarts that have brought no progress."""
 
 
 @dataclass(frozen=True)
 class AuditTiming:
-    """Audit timeouts for a job of `duration` seconds with a `window`, on a member that replays `samples_per_s`."""
+    """The intervals and timeouts with which one validator audits one training job.
+
+    Attributes:
+        spec: The job's spec.
+        terms: The job's stake, pay and number of places for trainers.
+        clock: The intervals that all jobs on this kind of chain share.
+        duration: The job's duration in seconds.
+        window: The job's voting window: the seconds for each phase of a vote.
+        samples_per_s: How many samples per second this validator recomputes.
+    """
 
     spec: TrainingSpec
     terms: TrainingTerms
@@ -25,32 +38,39 @@ class AuditTiming:
 
     @cached_property
     def segment_steps(self) -> int:
+        """The number of steps that one full certificate covers."""
         return certification_timing.segment_steps(self.spec, self.terms)
 
     @property
     def longest_delay(self) -> float:
-        """The most seconds for which replays may delay a certificate, which must still precede the end of work."""
+        """The most seconds for which unfinished replays may delay a certificate, which must still precede the end of
+        work.
+        """
         return closing_seconds(self.duration, self.window) / 2
 
     @property
     def application_seconds(self) -> float:
+        """How long after the job's start trainers may apply before the committee gives out the first places."""
         return certification_timing.application_seconds(self.spec, self.clock, self.duration)
 
     @property
     def patience(self) -> float:
-        """The most seconds to wait for other members to propose a move."""
+        """The most seconds to wait for other committee members to propose a certificate, a restart or a change of
+        trainers.
+        """
         return min(self.stall_seconds() / 6, self.longest_delay / 4)
 
     @property
     def accusation_seconds(self) -> float:
-        """The time from a member's finding until the others have its evidence."""
+        """The expected time from one validator's finding a false step until the others have downloaded its evidence."""
         return self.clock.accuse_seconds + estimate.checkpoint_bytes(self.spec) / self.clock.link_speed
 
     def stall_seconds(self, fruitless_launches: int = 0) -> float:
-        """Return how long to wait for a step before a restart.
+        """Return how long to wait for the trainers' next step before the committee restarts them.
 
         An honest trainer may have to download a checkpoint at home and compute a step alone. It may also be much slower
-        than this member, so the time to compute doubles with each launch in which no step was certified.
+        than this validator, so the time to compute doubles with each of the `fruitless_launches`, which are the runs of
+        the swarm since a step was last certified.
         """
         spec = self.spec
         # The all-reduce sends up to two vectors, and a validator fetches a third.

@@ -1,4 +1,4 @@
-"""Check a campaign's submissions as they arrive, and keep the results for the protocol `checks`.
+"""Score a campaign's submissions provisionally as they arrive, and keep the results for the sponsor's review.
 
 This has two purposes. People can review the campaign while it is open, and the slow work is in the `FeatureStore` by
 the time that the campaign closes. Nothing here decides pay, so a check that fails or lags only delays those two.
@@ -28,9 +28,14 @@ from hydra_validator.committee.retention import job_folder
 from hydra_validator.watch import ChainMonitor
 
 MIN_IDLE_SECONDS = 60.0
+"""The least time for which an idle sandbox waits for another submission before it is closed."""
 IDLE_FACTOR = 20
-"""A sandbox waits for more submissions this many times as long as it took to catch up, which so costs at most 5%."""
+"""How much longer an idle sandbox waits for submissions than it took to reread the earlier ones.
+
+Rereading after each closing thus takes at most 5% of the time.
+"""
 MAX_FAILURES = 3
+"""How often a submission may crash the sandbox before it gets no provisional check."""
 _REPLY_BYTES = 2**20  # a response ends with the check that exceeds this
 _SCHEMA = """
 PRAGMA synchronous = NORMAL;
@@ -39,26 +44,32 @@ CREATE TABLE IF NOT EXISTS checks (submission INTEGER PRIMARY KEY, cid TEXT NOT 
 
 
 class CheckLog:
-    """The checks of one campaign, in a SQLite file that no sandbox can reach. All methods block."""
+    """The provisional scores of one campaign's submissions, in a SQLite file that no sandbox can reach.
+
+    All methods block.
+    """
 
     def __init__(self, services: Services, campaign: int) -> None:
         self.path = job_folder(services, campaign) / "checks.sqlite"  # deleted together with the campaign's data
 
     def add(self, check: CheckedSubmission, cid: str) -> None:
-        """Record the check of a submission whose payload has this `cid`."""
+        """Store the provisional score of a submission whose file has this `cid`, replacing any earlier one."""
         private_directory(self.path.parent)
         with closing(open_database(self.path, _SCHEMA)) as database:
             database.execute("REPLACE INTO checks VALUES (?, ?, ?)", (check.id, cid, msgspec.msgpack.encode(check)))
 
     def payloads(self) -> dict[int, str]:
-        """Return the CID of each checked submission by ID. After a host restores a backup, an ID can have another."""
+        """Return the CID of the file of each submission that has been checked, by the submission's ID.
+
+        After a host restores a backup, an ID can belong to another file, which then needs a check of its own.
+        """
         if not self.path.exists():
             return {}
         with closing(open_database(self.path, _SCHEMA)) as database:
             return dict(database.execute("SELECT submission, cid FROM checks"))
 
     def read(self, submissions: Sequence[int]) -> list[CheckedSubmission]:
-        """Return the checks of those submissions that have one, as many as fit in a response."""
+        """Return the stored provisional scores of the submissions with these IDs, as many as fit in one response."""
         if not self.path.exists():
             return []
         found, size = [], 0
@@ -74,12 +85,15 @@ class CheckLog:
 
 @dataclass
 class ArrivalChecker:
-    """Checks the submissions of one campaign.
+    """Scores each new submission of one campaign provisionally, in a sandbox, and writes the result to a `CheckLog`.
 
     Attributes:
-        arrived: Returns the submissions that this validator holds, in commit order.
+        watch: The view of the chain, whose updates wake the checker.
+        scoring: Starts the campaign's sandbox.
+        log: Receives the results.
+        arrived: Returns the submissions that this validator holds, in the order of their commitments.
         has_closed: Returns whether no further submission can arrive, so that an idle sandbox is of no more use.
-        checked: What `CheckLog.payloads` returns.
+        checked: The CID of each submission that has been checked, by ID. See `CheckLog.payloads`.
         failures: How often a sandbox has failed on the submission with each ID.
     """
 
@@ -92,11 +106,11 @@ class ArrivalChecker:
     failures: Counter[int]
 
     def is_behind(self) -> bool:
-        """Return whether a submission awaits its check."""
+        """Return whether a submission has arrived that has no provisional score yet."""
         return any(map(self._is_due, self.arrived()))
 
     async def catch_up(self) -> None:
-        """Check submissions until none has arrived for a while, or until other work needs the memory.
+        """Score submissions in a new sandbox, until none has arrived for a while or other work needs the memory.
 
         Raises:
             CouldNotCheckError: The sandbox has failed. A submission is skipped once it has caused that a few times.
@@ -121,6 +135,7 @@ class ArrivalChecker:
                     try:
                         found = await check(submission, is_due)
                     except CouldNotCheckError as error:
+                        # A full disk is not the submission's fault, so it does not count against it.
                         self.failures[submission.id] += cause_of(error) is not Cause.FULL_DISK
                         raise
                     seen.add(submission.id)

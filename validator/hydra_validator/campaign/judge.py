@@ -1,4 +1,7 @@
-"""The result of a campaign, as a function of the submissions that a vote's availability reports include."""
+"""A validator's judgment of a data campaign: whether to accept it, which submissions count, and what each one earns.
+
+The result is a function of the submissions that the voters' reports include, so all honest voters compute the same one.
+"""
 
 import asyncio
 import hashlib
@@ -55,7 +58,10 @@ from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidR
 
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
 DOUBT_PERCENT = 1
-"""Share of the rewards that may move without fault, since library releases may differ on borderline items."""
+"""The percentage of the rewards by which a committee's result may differ before the jury slashes the committee.
+
+Releases of a library may differ on borderline items.
+"""
 _SMALLER = "lower --items, --max-items or --max-submissions"
 _UNUSABLE = (
     InvalidCidError,
@@ -69,11 +75,12 @@ _UNUSABLE = (
 
 
 class CampaignJudge(Judge):
-    """Scores one campaign.
+    """Fetches and scores the submissions of one data campaign, and computes this validator's ballot on their pay.
 
-    An availability report is a little-endian bitmap of the submissions that the voter can score, indexed by
-    `submission_bit`. If its own time or memory has left others undecided, a second bitmap names those. A quorum that
-    cannot score a submission leaves it out, but only a quorum that finds it withheld takes its bond.
+    In the first phase of a vote, each voter reports the submissions that it can score, as a little-endian bitmap that
+    `submission_bit` indexes. If the voter's own lack of time or memory has left others *undecided*, a second bitmap
+    names those. A submission is left out if a quorum cannot score it. It loses its bond only if a quorum finds it
+    withheld.
     """
 
     def __init__(self, services: Services, job_id: int) -> None:
@@ -86,6 +93,7 @@ class CampaignJudge(Judge):
         self._scores: dict[tuple[bytes, frozenset[Reveal]], CampaignScore] = {}
 
     async def run(self) -> None:
+        """Score arriving submissions provisionally if this validator is on the committee, and clean up at the end."""
         await self._watch.until(lambda: self.has_ended() or self._is_member())
         if self._is_member():
             await self._check_submissions()
@@ -117,6 +125,15 @@ class CampaignJudge(Judge):
             await checker.catch_up()
 
     async def assess(self) -> float:
+        """Check that a full campaign would fit this machine and the voting window, and try its reference set and
+        models.
+
+        Returns:
+            The seconds that scoring the full campaign is expected to take.
+
+        Raises:
+            UnsuitableJobError: The campaign is invalid or too large, or its files are unavailable.
+        """
         try:
             extras.require(extras.Extra.VALIDATOR)
         except HydraError as error:
@@ -163,6 +180,7 @@ class CampaignJudge(Judge):
         return capacity.compute_seconds
 
     async def follow(self) -> None:
+        """Download each submission as it is revealed, and serve each prompt's number of answers, until canceled."""
         payloads = await self._load()
         self.services.custody.campaigns[self.job_id] = payloads.holds
         posted = await payloads.scoring.prompt_digests()
@@ -174,6 +192,11 @@ class CampaignJudge(Judge):
                 await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
 
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
+        """Download the submissions until the chain time `deadline`, and return the bitmap of those that can be scored.
+
+        Raises:
+            UnsuitableJobError: There was no time to request every submission, or none could be checked.
+        """
         payloads = await self._load()
         reveals = self._reveals()
         await payloads.recheck()
@@ -185,6 +208,7 @@ class CampaignJudge(Judge):
         await race(self._score_early(opened), self._watch.until_time(deadline))
         scorable = await self._scorable()
         undecided = {*payloads.held, *payloads.unchecked}.intersection(reveals) - scorable
+        # A download that has had little time proves nothing, so it must not cost the contributor its bond.
         if self._watch.now - self._first_requested_at < DELIVERY_SHARE * self.job.window:
             undecided |= set(reveals) - scorable - payloads.withheld
         for reveal in undecided:
@@ -199,6 +223,11 @@ class CampaignJudge(Judge):
         return holdings
 
     async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
+        """Score the submissions that the vote includes, store the scoring report, and return the ballot with the
+        rewards.
+
+        In an appeal, the ballot also says whether the `contested` result of the committee is provably false.
+        """
         result = await self._result(inputs, contested)
         score = await self._evaluate(inputs.opened, self._included(inputs))
         self._report_score(inputs.opened, score, result)
@@ -209,6 +238,10 @@ class CampaignJudge(Judge):
         return Ballot(result, int.from_bytes(digest[:8], signed=True), fault)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
+        """Score the campaign again to check a result that others have proposed, by the chain time `deadline`.
+
+        The result is also objectionable if it leaves out available submissions that are worth more than an appeal.
+        """
         payloads = await self._load()
         included = self._included(proposal.inputs)
         started = self._watch.now
@@ -225,6 +258,7 @@ class CampaignJudge(Judge):
         await self._fetch_until(self._reveals(), (self._watch.now + deadline) // 2)
         scorable = await self._scorable()
         omitted = (await self._earnings(proposal.inputs.opened, scorable, only=scorable - included)).total()
+        # An appeal costs twice the fee, so omitting less than that is not worth one.
         return Opinion.CENSORED if omitted > 2 * self.job.validator_fee else Opinion.HOLDS
 
     # Inputs
@@ -256,7 +290,9 @@ class CampaignJudge(Judge):
         return {each.id: report.PayloadRef(each.items_root, each.cid, each.invitation) for each in self._reveals()}
 
     def _included(self, inputs: VoteInputs, *, with_undecided: bool = False) -> frozenset[Reveal]:
-        """Return the submissions that a vote scores or, `with_undecided`, all that keep their bonds."""
+        """Return the submissions that a vote scores. `with_undecided` adds those that are left out but keep their
+        bonds.
+        """
         size = self._report_bytes
 
         def lacks(submission: int, report: bytes) -> bool:
@@ -277,6 +313,7 @@ class CampaignJudge(Judge):
         return frozenset(reveal for reveal in held if reveal.id not in payloads.scoring.unscorable)
 
     async def _load(self) -> Payloads:
+        """Download the campaign's policy, reference set and prompts, once, and return the holder of its submissions."""
         async with self._loading:
             if self._loaded is None:
                 host, stall = self._host, self._stall_seconds
@@ -414,11 +451,12 @@ class CampaignJudge(Judge):
         cid = await asyncio.to_thread(report.save, self._host.ipfs, document)
         await asyncio.to_thread(pin_for_job, self._host, self.job_id, cid)
         bitmap = _bitmap(set(reveals) - self._included(inputs, with_undecided=True))
+        # The contract takes the bitmap of the withheld submissions as words of 256 bits.
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
         return Result(tree.root, tree.total, last=True, penalties=penalties, evidence_cid=str(cid))
 
     async def _is_at_fault(self, contested: ProposedResult) -> bool:
-        """Return whether a result is false on its own inputs, by more than another library release could explain."""
+        """Return whether a result is false on its own inputs, by more than other library releases could explain."""
         if not self._included(contested.inputs) <= await self._scorable():
             return False
         claimed = contested.result

@@ -1,9 +1,8 @@
-"""Fetching, validation and retention of a campaign's submissions.
+"""Download, validate and keep the *payloads* of a campaign's submissions, which are the files with their items.
 
-A validator *holds* a submission when it can judge it and can relay whatever another validator needs to reach the same
-judgment: the blocks. So a malformed payload is held.
-One that its sandbox does not survive is not held: that need not happen on other machines, so it is not a fault,
-and costs no bond.
+A validator *holds* a submission when it can judge it, and can pass on the blocks from which another validator reaches
+the same judgment. So a malformed payload is held too. A payload that crashes the sandbox is not held. That need not
+happen on other machines, so it is not the contributor's fault, and costs no bond.
 """
 
 import asyncio
@@ -41,13 +40,24 @@ ROOT_DIFFERS = "items-root-differs"
 COUNT_DIFFERS = "item-count-differs"
 TOO_MANY = "too-many-items"
 
-DECODING_SECONDS = 120.0  # the largest payload takes a few
+DECODING_SECONDS = 120.0
+"""The time limit for decoding one payload in a sandbox. The largest takes a few seconds."""
 _TURN_SECONDS = 10.0
 _MAX_UNCHECKED = 3
 
 
 class Reveal(msgspec.Struct, frozen=True, cache_hash=True):
-    """What a submission revealed on chain. `contributor` is lowercase."""
+    """What a contributor has published on chain about one submission to a campaign.
+
+    Attributes:
+        id: The submission's ID.
+        contributor: The contributor's lowercase address.
+        items_root: The Merkle root of the items that the payload must hold.
+        item_count: The number of items that the payload must hold.
+        cid: The CID of the payload, which may be any text.
+        invitation: The invitation that the submission uses, or None if the sponsor has not invited the contributor.
+        payer: The account that sent the commitment and paid the bond, such as a gateway's.
+    """
 
     id: int
     contributor: str
@@ -55,18 +65,23 @@ class Reveal(msgspec.Struct, frozen=True, cache_hash=True):
     item_count: int
     cid: str
     invitation: InvitedPlace | None = None
-    payer: str = ""  # the account that has sent the commitment, such as a gateway's
+    payer: str = ""
 
     @property
     def standing(self) -> Standing:
+        """Whether the contributor was invited by the sponsor or is a stranger."""
         return Standing.INVITED if self.invitation else Standing.STRANGER
 
     def rejected(self, fault: str) -> StoredSubmission:
+        """Return this submission in the form that the scorer takes, with no items and with `fault` as the reason."""
         return StoredSubmission(self.id, self.contributor, fault=fault, standing=self.standing)
 
 
 def reveals_of(history: EventStore, job_id: int) -> list[Reveal]:
-    """Return the submissions to score, in commit order. The contracts fix them before the round can open."""
+    """Return the revealed submissions of a campaign that are to be scored, in the order of their commitments.
+
+    Submissions that were revoked before the campaign closed are left out. The list is final before the round can open.
+    """
     return list(history.fold(_REVEALS, history, job_id=job_id).values())
 
 
@@ -95,18 +110,25 @@ _REVEALS: Fold[dict[int, Reveal]] = Fold((Revealed, Revoked), {}, _add_reveals)
 
 
 def fault_tag(job_id: int) -> str:
-    """Return the tag that keeps a campaign's invalid payloads until it ends."""
+    """Return the tag that pins a campaign's invalid payloads until it ends, so that other validators can see the
+    faults.
+    """
     return f"campaign-{job_id}-faults"
 
 
 class Payloads:
-    """The submissions of one campaign.
+    """Downloads the files of one campaign's submissions, validates them, and tracks which ones this validator holds.
 
-    Attempts start at a fixed rate and then run independently, each until it stalls. They share no slots or threads, so
-    a dead or slow CID delays the others by one start interval. Each payload is decoded by itself in a sandbox.
+    Downloads start at a fixed rate and then run independently, each until it stalls. They share no slots or threads, so
+    a dead or slow CID delays the others by only one start interval. Each payload is decoded by itself in a sandbox.
+
+    Args:
+        host: The peer that fetches and stores blocks.
+        scoring: The campaign's policy, and the means to start its sandboxes.
+        stall_seconds: How long a download may wait for one block.
 
     Attributes:
-        held: The submissions that this node holds, each with what there is to score.
+        held: The submissions that this validator can judge, each with its payload's CID or its fault.
         attempted: The submissions whose download has started.
         withheld: The submissions whose payload no peer provided in some attempt. They may have arrived since.
         unchecked: The submissions that have arrived but are not decoded, and how often in a row decoding crashed or was
@@ -127,22 +149,32 @@ class Payloads:
         self._blocks: dict[Reveal, list[Cid]] = {}
 
     def holds(self, submission: int) -> bool:
-        """Return whether this node holds the submission with this ID."""
+        """Return whether this validator has downloaded and examined the submission with this ID."""
         return any(reveal.id == submission for reveal in self.held)
 
     def answers(self, reveals: Sequence[Reveal]) -> list[Answers]:
-        """Return the prompts that each of these submissions answers, if it is held and valid."""
+        """Return which of the sponsor's prompts each submission answers.
+
+        Missing and invalid submissions are left out.
+        """
         known = (each for each in reveals if each in self.held and each in self._answered)
         return [Answers(each.contributor, each.invitation is not None, self._answered[each]) for each in known]
 
     def worth_fetching(self, reveals: Sequence[Reveal]) -> list[Reveal]:
-        """Return the submissions to fetch between votes. One that keeps breaking its sandbox waits for the vote."""
+        """Return those of the submissions that should be downloaded now, outside a vote, because they are not held yet.
+
+        One that keeps crashing its sandbox is left out, and waits for the vote.
+        """
         return [each for each in reveals if each not in self.held and self.unchecked[each] < _MAX_UNCHECKED]
 
     async def fetch(self, reveals: Sequence[Reveal]) -> None:
-        """Make one attempt at each submission that is not held yet. Local errors propagate."""
+        """Try once to download and validate each submission that is not held yet, and add the successes to `held`.
+
+        An unavailable payload raises nothing. Errors of this machine, such as a full disk, do.
+        """
         try:
             async with asyncio.TaskGroup() as group:
+                # New submissions go first, or dead ones could use up the time before a deadline.
                 for reveal in sorted(reveals, key=self.attempted.__contains__):
                     if reveal not in self.held:
                         self.attempted.add(reveal)
@@ -151,7 +183,9 @@ class Payloads:
             raise first_error(failed) from failed
 
     async def recheck(self) -> None:
-        """Forget the submissions that have lost a block, so that `fetch` requests them again."""
+        """Remove from `held` the submissions that have lost a block from the store, so that `fetch` requests them
+        again.
+        """
         blocks = {reveal: self._blocks[reveal] for reveal in self.held}
         has = self._host.store.has
         lost = await asyncio.to_thread(lambda: {reveal for reveal in blocks if not all(map(has, blocks[reveal]))})
@@ -159,7 +193,19 @@ class Payloads:
         self.attempted -= lost
 
     async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> StoredSubmission:
-        """Fetch and validate a submission. Raises ContentNotFoundError or CouldNotCheckError."""
+        """Download one submission's payload, and check that it holds what the contributor has published on chain.
+
+        Args:
+            reveal: The submission.
+            blocks: A list to which the CID of each block that was read is appended.
+
+        Returns:
+            The submission in the form that the scorer takes. Its `fault` is set if the payload is invalid.
+
+        Raises:
+            ContentNotFoundError: No peer has provided the payload.
+            CouldNotCheckError: The sandbox that decoded the payload crashed or was killed.
+        """
         fault = self._fault_on_chain(reveal)
         if fault:
             return reveal.rejected(fault)
@@ -183,7 +229,7 @@ class Payloads:
         return valid
 
     def close(self) -> None:
-        """Stop announcing invalid payloads."""
+        """Stop announcing to other peers that this validator has the campaign's invalid payloads."""
         while self._announced:
             self._host.exchange.withdraw(self._announced.pop())
 

@@ -1,7 +1,8 @@
 """Everything that decodes a campaign's items or runs its models, which a validator does only in sandboxes.
 
-`SandboxedScoring` starts the sandboxes. The functions after it run inside them. A submission that
-breaks the scorer thus costs only its own contributor.
+A *sandbox* is a confined child process with limits on time and memory. `SandboxedScoring` runs in the validator and
+starts the sandboxes, and the functions after it run inside them. A submission that breaks the scorer thus costs only
+its own contributor.
 """
 
 import hashlib
@@ -45,7 +46,8 @@ if TYPE_CHECKING:
     from hydra_validator.scoring.sound.measures import ClipMeter
 
 _TRIAL_ITEMS = 32
-TIME_MARGIN = 10  # a busy machine may take this many times the estimate
+TIME_MARGIN = 10
+"""How many times its estimated duration a computation may take on a busy machine before its sandbox is killed."""
 _MEASURING_FACTOR = 10  # measuring a recording takes up to this many times as long as scoring it
 
 
@@ -70,7 +72,17 @@ def _compile_kernels(modality: str, is_picture: bool, has_models: bool) -> list[
 
 
 class StoredSubmission(NamedTuple):
-    """A submission whose payload is in the store. `fault` says why there is nothing to score."""
+    """A submission as it is passed to a sandbox for scoring: the CID of its stored payload, or why it is rejected
+    whole.
+
+    Attributes:
+        id: The submission's ID.
+        contributor: The contributor's lowercase address.
+        cid: The CID of the file with the items.
+        item_count: The number of items in that file.
+        fault: Why there is nothing to score, such as "payload-malformed", or "" for a valid payload.
+        standing: Whether the sponsor has invited the contributor.
+    """
 
     id: int
     contributor: str
@@ -81,18 +93,36 @@ class StoredSubmission(NamedTuple):
 
 
 class PayloadContents(NamedTuple):
-    """What a payload holds, to be compared with what its contributor has revealed, and the prompts that it answers."""
+    """A summary of a submission's decoded file, to be compared with what the contributor has published on chain.
+
+    Attributes:
+        item_count: The number of items in the file.
+        items_root: The Merkle root of the items.
+        prompts: The digest of each prompt that the items answer, as in `prompt_digests`.
+    """
 
     item_count: int
     items_root: bytes
-    prompts: list[bytes]  # see `prompt_digests`
+    prompts: list[bytes]
 
 
 class SandboxedScoring:
-    """The computations of one campaign, whose files must already be stored.
+    """Runs the computations on one campaign's data in sandboxes, with limits that suit the campaign's size.
+
+    The campaign's files must already be in the block store. Call `count_reference` before the other methods.
+
+    Args:
+        scheduler: Shares memory among the sandboxes of all jobs.
+        job_id: The campaign's ID.
+        policy: The sponsor's description of the campaign, which names its reference set, prompts and models.
+        ipfs: The block store, of which the sandboxes may read only the campaign's files.
+        folder: Where the sandboxes cache the features of items.
 
     Attributes:
+        reference_items: The number of items in the sponsor's reference set.
         unscorable: The IDs of the submissions that crash or exhaust a sandbox even when they are scored alone.
+        grant: What the campaign's sandboxes may access.
+        caching_grant: Like `grant`, with the right to write to `folder`.
     """
 
     def __init__(
@@ -113,7 +143,7 @@ class SandboxedScoring:
         kernels = partial(_compile_kernels, policy.view.modality, policy.view.is_picture, bool(policy.models))
         self.grant = Grant(serve=self._blocks.serve, kernels=kernels)
         self.caching_grant = self.grant._replace(folder=folder)
-        # A new scoring rule or policy gets a new `FeatureStore`.
+        # A new scoring rule or policy gets a new `FeatureStore`, since the cached features depend on both.
         self._cache = str(folder.absolute() / f"{rule.NAME}-{policy.digest()[:12].hex()}")
 
     async def count_reference(self) -> None:
@@ -123,12 +153,19 @@ class SandboxedScoring:
         self.reference_items = await self.scheduler.run(f"the reference of job {self.job_id}", call, limits, self.grant)
 
     def capacity(self, submissions: int, items_each: int) -> Capacity:
-        """Return the resources that this many submissions need."""
+        """Return an estimate of the time, memory and disk needed to score `submissions` of `items_each` items each."""
         sizes: dict[str, int] = {role: model.size for role, model in self.policy.models.items()}
         return Capacity(self.policy.view, self.reference_items, submissions, items_each, sizes)
 
     async def run_trial(self) -> float:
-        """Run the function `run_trial` as a trial. Raises its errors, or CouldNotCheckError."""
+        """Try the campaign's reference set and models in a sandbox before accepting it, and return the seconds per
+        item.
+
+        Raises:
+            InvalidReferenceError: Nothing can be measured against the reference.
+            UnsupportedModelError: A model is invalid or not trusted.
+            CouldNotCheckError: The sandbox crashed or was killed.
+        """
         needs = self.capacity(0, 0)
         limits = self.scheduler.limits(TIME_MARGIN * needs.compute_seconds, needs.memory_bytes)
         async with self.scheduler.trial(needs.memory_bytes):
@@ -136,7 +173,12 @@ class SandboxedScoring:
             return await self.scheduler.run(subject, partial(run_trial, self.policy), limits, self.grant)
 
     async def prompt_digests(self) -> list[bytes]:
-        """Run the function `prompt_digests`, if the campaign has prompts. Raises CouldNotCheckError."""
+        """Decode the sponsor's prompts in a sandbox, and return the digest of each. A campaign without prompts has
+        none.
+
+        Raises:
+            CouldNotCheckError: The sandbox crashed or was killed.
+        """
         if self.policy.prompts is None:
             return []
         limits = self.scheduler.limits(seconds=0, memory=self.capacity(0, 0).memory_bytes)
@@ -145,7 +187,11 @@ class SandboxedScoring:
 
     @asynccontextmanager
     async def checking(self) -> AsyncIterator[Callable[[StoredSubmission, bool], Awaitable[CheckedSubmission]]]:
-        """Reserve spare memory for a new sandbox, and yield a function that runs `check` in that sandbox."""
+        """Open a sandbox for provisional scores once memory is spare, and yield a function that scores one submission
+        there.
+
+        The function takes the submission, and whether to measure the quality of its recordings. See `check`.
+        """
         policy = self.policy.canonical_bytes()
         sandbox = Sandbox(self.caching_grant)
 
@@ -163,7 +209,12 @@ class SandboxedScoring:
                 sandbox.close(reuse=False)  # its scorer remembers the submissions
 
     async def score(self, submissions: list[StoredSubmission], seed: int) -> CampaignScore:
-        """Score submissions together. Raises CouldNotCheckError, after it has updated `unscorable`."""
+        """Score all submissions of the campaign in one sandbox, with the `seed` of the round.
+
+        Raises:
+            CouldNotCheckError: The sandbox crashed or was killed. Submissions that cause this on their own have then
+                been added to `unscorable`.
+        """
         try:
             return await self._score(submissions, seed)
         except CouldNotCheckError:
@@ -214,7 +265,11 @@ class SandboxedScoring:
 
 
 def inspect(policy: CampaignPolicy, packed: bytes, max_items: int) -> PayloadContents:
-    """Decode a payload. Raises MalformedSubmissionError."""
+    """Decode a submission's file `packed`, of at most `max_items` items, and summarize it. This runs in a sandbox.
+
+    Raises:
+        MalformedSubmissionError: The file is not a valid list of items.
+    """
     found = items.unpack(packed, max_items=max_items)
     root = merkle.root([items.item_hash(item) for item in found])
     answered: Sequence[items.Item] = ()
@@ -224,19 +279,27 @@ def inspect(policy: CampaignPolicy, packed: bytes, max_items: int) -> PayloadCon
 
 
 def prompt_digests(policy: CampaignPolicy) -> list[bytes]:
-    """Return a digest of each posted prompt, by which answers are counted without reading the prompts each time."""
+    """Return a digest of each prompt that the sponsor has posted. This runs in a sandbox.
+
+    With the digests, the validator can count the answers to each prompt without decoding the prompts itself.
+    """
     with PipedClient() as ipfs:
         return [items.item_hash(prompt) for prompt in download_prompts(ipfs, policy, timeout=None).posted]
 
 
 def count_reference(policy: CampaignPolicy) -> int:
-    """Return the number of items in the reference set. Raises MalformedSubmissionError."""
+    """Return the number of items in a campaign's reference set. This runs in a sandbox. Raises
+    MalformedSubmissionError.
+    """
     with PipedClient() as ipfs:
         return len(load_reference(ipfs, policy))
 
 
 def run_trial(policy: CampaignPolicy) -> float:
-    """Validate the reference set, score a part of it, and return the seconds that the models need for one item.
+    """Validate a campaign's reference set and models by scoring a few reference items. This runs in a sandbox.
+
+    Returns:
+        The seconds that the models need for one item on this machine.
 
     Raises:
         InvalidReferenceError: Nothing can be measured against the reference.
@@ -259,20 +322,29 @@ def run_trial(policy: CampaignPolicy) -> float:
 
 
 def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, cache: str) -> CampaignScore:
-    """Score submissions, which are in the order of their commits, with the `FeatureStore` in the folder `cache`."""
+    """Compute the final scores of a campaign's submissions. This runs in a sandbox.
+
+    Args:
+        policy: The sponsor's description of the campaign.
+        stored: All submissions, in the order of their commitments on chain.
+        seed: The random seed of the round, which no contributor knew.
+        cache: The folder of the campaign's `FeatureStore`.
+    """
     with PipedClient() as ipfs:
         submissions = (_load(ipfs, policy.view, each) for each in stored)
         return score_campaign(submissions=submissions, seed=seed, **_scorer_options(ipfs, policy, cache))
 
 
 def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures: bool) -> CheckedSubmission:
-    """Score a submission provisionally, after those that this process has been given before.
+    """Score one newly arrived submission provisionally, for the sponsor's review. This runs in a sandbox.
+
+    The process remembers the submissions of earlier calls, and rejects copies of their items.
 
     Args:
-        policy: The campaign's policy in its canonical form.
+        policy: The campaign's policy in its canonical encoding.
         cache: The folder of the campaign's `FeatureStore`.
         stored: The submission.
-        with_measures: Whether to measure its recordings, which takes most of the time.
+        with_measures: Whether to measure the quality of its recordings, which takes most of the time.
     """
     from threadpoolctl import threadpool_limits  # needs the validator extra
 
@@ -290,7 +362,7 @@ def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures:
 
 
 class _CheckerState:
-    """What `check` keeps between its calls."""
+    """The scorer and the models that `check` keeps between its calls in one sandbox."""
 
     def __init__(self, policy: bytes, cache: str) -> None:
         self.ipfs = PipedClient()
@@ -333,7 +405,10 @@ def _scorer_options(ipfs: IpfsClient, policy: CampaignPolicy, cache: str) -> dic
 
 
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
-    """Return the reference set. Blocks while it fetches it from the sponsor or a validator. Raises StorageError."""
+    """Return the sponsor's reference set: the examples with which submissions are compared. It may be empty.
+
+    This blocks while it fetches the file. It raises StorageError or MalformedSubmissionError.
+    """
     if not policy.reference:
         return ()
     packed = ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
@@ -343,7 +418,10 @@ def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item
 
 
 def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
-    """Return a policy's prompts, if it has any. Blocks while it fetches them. Raises StorageError."""
+    """Return the prompts that the sponsor has posted for contributors to answer, or None if the campaign has none.
+
+    This blocks while it fetches the file. It raises StorageError.
+    """
     if not policy.prompts:
         return None
     prompts = download_prompts(ipfs, policy, timeout=None)
@@ -352,9 +430,11 @@ def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
 
 
 def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> ScoringModels:
-    """Build a policy's models, if they are trusted. Blocks while it fetches their files.
+    """Build the pretrained models with which a campaign's items are encoded. This blocks while it fetches their files.
 
-    Raises StorageError or UnsupportedModelError.
+    Raises:
+        StorageError: A file is unavailable.
+        UnsupportedModelError: A model is invalid, or the validator's operator does not trust it.
     """
     return ScoringModels.load(_read_models(ipfs, policy), policy.view.modality)
 

@@ -1,10 +1,12 @@
 """One validator's duties in one job: accept it, follow it, vote in its rounds, appeal, and collect the fee.
 
-A vote has three phases. Validators report which inputs they hold, commit to a hash of their ballots, and only then
-reveal them, so that nobody can copy another's work. A validator that disagrees with the result may appeal to a jury.
+A *round* turns the work done so far into pay, by a vote in three phases. Validators first report which inputs they
+hold. They then commit to a hash of their ballots, and only afterward reveal them, so that nobody can copy another's
+work. Each phase lasts at most the job's *voting window*. A validator that disagrees with the result may appeal to a
+jury of all validators.
 
 The next duty always follows from the chain, so the agent resumes after a restart or a reorg. Its only state on disk is
-a ballot between commit and reveal, and the disk space that it has reserved.
+a ballot between its commitment and its reveal, and the disk space that it has reserved.
 """
 
 import asyncio
@@ -39,9 +41,12 @@ from hydra_validator.events import ValidatorTopic
 
 RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 15.0
-MARGIN = 0.1  # of a phase, left for the transaction
-CHECK_SHARE = 1 / 2  # of a window: the time in which an honest result can be checked
+MARGIN = 0.1
+"""The share of a vote's phase that is left for getting the transaction mined."""
+CHECK_SHARE = 1 / 2
+"""The share of the voting window that suffices to check an honest result."""
 MAX_REASON_BYTES = 256
+"""The contract's limit on the reason for declining a job."""
 _CANCELED = 0  # as a deadline: it has always passed, so work that the chain no longer needs stops at once
 # Estimates are too low for the transaction that happens to complete a quorum. Unused gas is refunded.
 _GAS = 700_000
@@ -60,7 +65,13 @@ class _OwnFailureError(UnsuitableJobError):
 
 
 class JobAgent:
-    """Runs the committee protocol for the job of `judge`. `secrets` stores ballots between commit and reveal."""
+    """Carries out a validator's duties in one job, from the draw of the committee to the collection of the fee.
+
+    Args:
+        judge: Computes the results of the job, and knows its ID.
+        secrets: The store on disk that keeps a ballot between its commitment and its reveal.
+        policy: Decides whether the job pays enough, and whether an appeal is affordable.
+    """
 
     def __init__(self, judge: Judge, secrets: SecretStore, policy: ValidatorPolicy) -> None:
         self._judge = judge
@@ -78,12 +89,15 @@ class JobAgent:
         self._weights: dict[int, int] = {}  # by jury vote
         self._recomputed: dict[events.BallotCommitted, Ballot] = {}
         self._round_due: tuple[object, int] | None = None  # the events that it follows from, and a chain time
-        self._asked_at: dict[str, tuple[int, int]] = {}  # the head and the time at which each question was last asked
+        self._asked_at: dict[str, tuple[int, int]] = {}  # the block and the time at which each was last asked
         self._notified: set[str] = set()
         self._key_prefix = f"ballot-{self._client.deployment.fingerprint}-{self._job_id}-"
 
     async def run(self) -> None:
-        """Serve the job until it has ended and its evidence is pruned. Errors are reported and retried."""
+        """Do the validator's duties until the job has ended, its fee is collected, and its temporary files are deleted.
+
+        Errors are reported to the operator and retried, so one job cannot stop the validator.
+        """
         bind_context(job=self._job_id)
         is_current = not self._judge.has_ended()
         async with in_background(self._retry(self._judge.run)) as (housekeeping,):
@@ -92,7 +106,7 @@ class JobAgent:
                     # Follow the work. In a training job, a `CommitteeMember` certifies steps, replays some of them,
                     # and accuses those that are false.
                     self._repeat(self._follow),
-                    # Accept a seat, and vote in the rounds that turn certified work into pay.
+                    # Accept a place on the committee, and vote in the rounds that turn work into pay.
                     self._repeat(self._take_part),
                     # Contracts cannot act by themselves when a time has come.
                     self._repeat(self._relay_seed),
@@ -110,6 +124,7 @@ class JobAgent:
             release_freed_memory()  # or an idle validator would keep the size of its largest job
 
     async def _set_pace(self) -> None:
+        """Keep the job in the set of urgent ones for as long as it needs quick polls of the chain."""
         try:
             while True:
                 if self._is_urgent():
@@ -121,7 +136,7 @@ class JobAgent:
             self._watch.urgent.discard(self._job_id)
 
     def _is_urgent(self) -> bool:
-        """Return whether this validator has or may soon get a seat or a vote, or has yet to check a result."""
+        """Return whether this validator is or may soon be on the committee or a jury, or has yet to check a result."""
         job = self._judge.job
         if job.ended_at:
             return False
@@ -136,7 +151,10 @@ class JobAgent:
         return False
 
     def _is_first_time(self, question: str) -> bool:
-        """Return whether a question is new at this head and time. A hosted chain's time passes without blocks."""
+        """Return whether a question to the contracts is new at the latest block and chain time, so worth a request.
+
+        The time counts too, because a hosted chain's time passes without new blocks.
+        """
         moment = (self._history.latest_block_number, self._watch.now)
         is_new = self._asked_at.get(question) != moment
         self._asked_at[question] = moment
@@ -181,7 +199,7 @@ class JobAgent:
         has_answered = any(self._find(kind, validator=self._me, draw=committee.draw) for kind in kinds)
 
         def deadline() -> int:
-            # A new draw voids this one's seats, so appraising the job for them would be wasted.
+            # A new draw voids this one, so appraising the job for this one would be wasted.
             is_latest = len(self._find(events.DrawRequested)) == committee.draw
             return committee.deadline if is_latest else _CANCELED
 
@@ -204,7 +222,10 @@ class JobAgent:
             self._notify(Notice(text, ValidatorTopic.ACCEPTED))
 
     async def _appraise(self, fee: int) -> int:
-        """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
+        """Return the stake that accepting the job would lock, or raise UnsuitableJobError if the job is not worth it.
+
+        The checks that need no download come first.
+        """
         if self._services.is_retiring():
             raise UnsuitableJobError("this validator is leaving the network")
         required = await self._watch.call(self._client.committees.required_stake, self._job_id, self._me)
@@ -241,6 +262,7 @@ class JobAgent:
             await self._stagger()
             # The call names its round, so one that is mined late reverts instead of opening the round after it.
             number = len(self._find(events.RoundOpened)) + 1
+            # The call names its round, so one that is mined late reverts instead of opening the round after it.
             await self._send(self._client.settlements, "openRound", self._job_id, number, gas=4 * _GAS)
 
     async def _is_round_due(self) -> bool:
@@ -302,6 +324,7 @@ class JobAgent:
             end = self._schedule(opened).report_end
             return self._watch.now >= end - 3 * MARGIN * (end - opened.vote.opened_at)
 
+        # A false step that is found after the last round could no longer be punished.
         await self._watch.until(lambda: self._judge.has_finished() or is_late())
 
     async def _holdings(self, opened: events.VoteOpened) -> bytes:
@@ -355,7 +378,11 @@ class JobAgent:
         return await self._judge.ballot(inputs, contested)
 
     async def _committed_ballot(self, opened: events.VoteOpened) -> Ballot | None:
-        """Return the ballot that opens this wallet's commitment, which another machine may have sent."""
+        """Return the ballot that matches this wallet's commitment, or None if it cannot be found.
+
+        If another machine with the same wallet has sent the commitment, the ballot is not on disk and is computed
+        again.
+        """
         (committed,) = self._history.find(events.BallotCommitted, vote_id=opened.vote_id, validator=self._me)
 
         def first_match(*ballots: Ballot) -> Ballot | None:
@@ -384,7 +411,7 @@ class JobAgent:
     # Appealing
 
     async def _review(self, proposed: events.ResultProposed) -> None:
-        """Check a result that this validator did not back, and appeal it if it is wrong."""
+        """Check a proposed result for which this validator did not vote, and appeal it if it is wrong."""
         vote_id = proposed.vote_id
         end = proposed.appeal_end
         # A committee's majority may be bribed, so every validator that did not compute this result checks it.
@@ -400,6 +427,8 @@ class JobAgent:
 
         if vote_id not in self._checks:
             target = int(end - 2 * MARGIN * (end - proposed.timestamp))
+            # A validator that starts late has no right to expect that its check finishes, so it must not appeal for
+            # that.
             was_able = target - self._watch.now >= CHECK_SHARE * self._judge.job.window
             work = partial(self._assess_then, self._judge.check, proposal_of(self._history, proposed), target)
             try:
@@ -496,6 +525,7 @@ class JobAgent:
                 return await work()
             except Exception as error:  # noqa: BLE001  reported and retried
                 on_error(error)
+                # The failed work may have been such a question, which must then be asked again at the same block.
                 self._asked_at.clear()
                 _log.debug("job %d failed", self._job_id, exc_info=True)
                 if type(error) is not reported:  # an outage may last for hours
@@ -515,7 +545,7 @@ class JobAgent:
         return round_stage(self._history, self._job_id)
 
     async def _send(self, contract: Contract, function: str, *args: Any, gas: int = _GAS) -> bool:
-        """Send a call, and return False if the chain has moved on."""
+        """Send a transaction, and return False if it came too late or had already been sent."""
         is_sent = True
         try:
             await self._watch.call(self._client.send, contract.call(function, *args, gas=gas))
@@ -530,6 +560,7 @@ class JobAgent:
         return self._history.find(kind, job_id=self._job_id, **values)
 
     def _key(self, opened: events.VoteOpened) -> str:
+        """Return the name under which the ballot of a vote is stored."""
         # After a reorg, the same ID can name another vote. The block's hash keeps the old ballot out of it.
         return f"{self._key_prefix}{opened.vote_id}-{opened.block_hash[:4].hex()}"
 

@@ -1,7 +1,8 @@
-"""Fetch a file that a stranger has named on chain.
+"""Download a file whose CID a stranger has published on chain, with limits on its size and its number of blocks.
 
-Blocks are judged in the order of the file, and count each time that they occur, whether or not they were stored before.
-Every validator therefore finds the same fault at the same block, whatever its store held and whatever arrived first.
+Validators must agree on whether such a file is valid. So blocks are checked in the order of the file, and count each
+time that they occur, whether or not they were stored before. Every validator then finds the same fault at the same
+block, whatever its store held and whatever arrived first.
 """
 
 import asyncio
@@ -21,19 +22,27 @@ _BLOCK_OVERHEAD = 256
 
 
 async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]) -> bytes:
-    """Return the whole file that `read_chunks` yields."""
+    """Download an untrusted file into the block store, and return its content. `read_chunks` explains the arguments."""
     return b"".join([chunk async for chunk in read_chunks(host, cid, limit, stall_seconds, blocks)])
 
 
 async def read_chunks(
     host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]
 ) -> AsyncGenerator[bytes, None]:
-    """Fetch a file of at most `limit` bytes, appending each block that was read to `blocks`.
+    """Download an untrusted file into the block store, and yield its content in pieces.
+
+    Args:
+        host: The peer that fetches and stores the blocks.
+        cid: The CID of the file.
+        limit: The largest size that the file may have, in bytes.
+        stall_seconds: How long to wait for one block.
+        blocks: A list to which the CID of each block is appended once it has been read. After an error about the file,
+            these blocks prove the fault to other validators.
 
     Raises:
         ContentNotFoundError: No block arrived for `stall_seconds`. Another call resumes the transfer.
         TooLargeError: The file is too large, or has tiny or padded blocks, which could prolong the transfer.
-        MalformedNodeError: It is not a UnixFS file. Like the previous error, this follows from `blocks` alone.
+        MalformedNodeError: The CID does not name a UnixFS file.
     """
     reader = FetchingReader(host.store, partial(host.fetch, timeout=stall_seconds))
     walk = unixfs.FileWalk(cid, limit)

@@ -1,4 +1,9 @@
-"""A validator's tokens: stake them, keep weights in line with stakes and leases, and collect fees."""
+"""A validator's transactions with its own tokens: staking them, keeping their weight valid, and collecting fees.
+
+A validator's *weight* is the part of its stake that counts when committees are drawn and juries vote. New stake gains
+weight only after it has *matured* for a while. Weight lasts for a *lease*, which the validator must renew, so that
+validators that have gone offline drop out of the draws.
+"""
 
 import math
 
@@ -30,7 +35,12 @@ _WEIGHT_GAS = 700_000
 
 
 def top_up(services: Services, target: int) -> None:
-    """Raise the validator's stake to `target` wei. Blocking; raises HydraError or MachineTooSmallError."""
+    """Stake as many further tokens as are needed for a total of `target` wei, and report the total. This blocks.
+
+    Raises:
+        HydraError: The validator would have no stake, or the wallet lacks the tokens.
+        MachineTooSmallError: Tokens would have to be staked, but this machine is below the deployment's minimum.
+    """
     client = services.watch.client
     # Before the stake is read: a deposit that was pending when the process died would otherwise be made twice.
     key = actions.prepare_top_up(client, Role.VALIDATOR)
@@ -64,7 +74,12 @@ def top_up(services: Services, target: int) -> None:
 
 
 async def maintain_weights(services: Services) -> None:
-    """Update weights at the start, whenever a lease or a stake has changed, and when one is due, until canceled."""
+    """Keep the validators' weights in committee draws up to date, until canceled.
+
+    Contracts cannot act by themselves when a time has come. So this renews this validator's lease, and activates its
+    new stake once that has matured. It also removes the weight of other validators whose leases have ended or whose
+    stake was slashed.
+    """
     watch = services.watch
     seen = None
     due_at = math.inf
@@ -142,7 +157,11 @@ def _limit_weights(client: ChainClient) -> None:
 
 
 def collect_fees(client: ChainClient, job_id: int) -> int:
-    """Finish crediting a job's voters, then collect all that the escrow owes, and return that in wei. Blocking."""
+    """Withdraw everything that the escrow owes this validator, from all jobs, and return the amount in wei.
+
+    If this validator was a juror in the job `job_id`, and the jury was too large to be paid in one transaction, this
+    first sends the remaining payments. It blocks.
+    """
     for vote in client.history.find(VoteOpened, job_id=job_id):
         was_suspended = client.history.find(PayoutSuspended, vote_id=vote.vote_id)  # a jury may exceed one transaction
         has_voted = client.history.find(BallotRevealed, vote_id=vote.vote_id, validator=client.address)

@@ -1,4 +1,8 @@
-"""The interface between the committee protocol and the code that scores a campaign or audits a training job."""
+"""The interface between the voting protocol and the code that scores a campaign or audits a training job.
+
+`JobAgent` knows when to act, and a `Judge` knows what the job's result is. This module defines `Judge`, the values that
+the two exchange, and the `Services` that the judges of all jobs share.
+"""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -23,19 +27,29 @@ from hydra_node.protocol.campaigns.custody import Custody
 from hydra_validator.committee.scheduler import SandboxScheduler
 from hydra_validator.watch import ChainMonitor
 
-MAX_REPORT_BYTES = 32_768  # the contract's limit on a voter's report
+MAX_REPORT_BYTES = 32_768
+"""The contract's limit on the report in which a voter says which inputs it holds."""
 LOST_INPUT_DIVISOR = 2
-"""Reduces a challenger's reimbursement if the jury lacks an input, since the challenger itself may have caused that."""
+"""The factor by which a challenger's reimbursement shrinks if the jury lacks an input that the committee had.
+
+The challenger itself may have hidden that input.
+"""
 DELIVERY_SHARE = 1 / 2
-"""The part of a window for which a voter must have tried, before it calls a download that is still running withheld."""
+"""The share of the voting window for which a voter must try a download before it reports the file as withheld."""
 
 
 class UnsuitableJobError(HydraError):
-    """This validator cannot judge the job, and retrying would not help. The message is published on chain."""
+    """This validator cannot or will not judge a job, and retrying would not help.
+
+    When the validator declines the job, the message is published on chain.
+    """
 
 
 class Opinion(Enum):
-    """An independent opinion of a proposed result."""
+    """What a validator concludes when it recomputes a result that a committee has proposed.
+
+    Each value completes the sentence "The result ...", and is shown to the operator.
+    """
 
     HOLDS = "holds"
     FALSE = "is false"
@@ -46,17 +60,22 @@ class Opinion(Enum):
 
     @property
     def warrants_appeal(self) -> bool:
+        """Whether this opinion is a reason to appeal the result to a jury."""
         return self not in {Opinion.HOLDS, Opinion.UNKNOWN}
 
 
 @dataclass(frozen=True, slots=True)
 class VoteInputs:
-    """The availability reports of a vote, which determine the inputs of its result.
+    """The reports from the first phase of a vote, in which each voter says which of the job's inputs it holds.
+
+    They decide which inputs the result is computed from, so that all voters compute the same one.
 
     Attributes:
-        opened: The `RoundOpened` event. Only earlier events count.
-        reports: The weight and untrusted holdings of each voter that could check.
-        by_jury: Whether all validators vote, and not only the committee.
+        opened: The event that opened the vote's round. Only work before it is judged.
+        vote_id: The ID of the vote. A round has further votes if it is appealed.
+        quorum: The weight of voters that is needed for a decision.
+        reports: The weight and the encoded report of each voter that could check the inputs. Reports are untrusted.
+        by_jury: Whether all validators vote, and not only the job's committee.
     """
 
     opened: RoundOpened
@@ -72,7 +91,13 @@ class VoteInputs:
 
 @dataclass(frozen=True, slots=True)
 class ProposedResult:
-    """A winning result, its inputs, and the lowercase address of its challenger, if any."""
+    """A result that has won a vote, with what is needed to recompute it.
+
+    Attributes:
+        inputs: The reports of the vote that the result has won.
+        result: The rewards and penalties as they are on chain.
+        challenger: The lowercase address of whoever has appealed the round last, or "" if nobody has.
+    """
 
     inputs: VoteInputs
     result: Result
@@ -81,11 +106,18 @@ class ProposedResult:
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """What the judges of one validator share.
+    """The connections and resources that a validator's work on all jobs shares.
 
     Attributes:
-        device: Where audits run.
-        is_retiring: Tells whether the operator is leaving the network, so that new jobs must be declined.
+        watch: The view of the chain.
+        host: The validator's peer and block store.
+        report: Receives the events for the operator.
+        device: Where gradients are recomputed: "cpu", or "opencl:N" for a GPU.
+        is_retiring: Returns whether the operator is leaving the network, so that new jobs must be declined.
+        scheduler: Shares memory among the sandboxes of all jobs.
+        custody: Tells contributors whether this validator holds their submissions.
+        appealing: Held while appealing, so that two jobs cannot both spend the rest of the budget for appeals.
+        collecting: Held while collecting fees, because the escrow keeps one balance for all jobs.
     """
 
     watch: ChainMonitor
@@ -100,32 +132,36 @@ class Services:
 
     @classmethod
     def create(cls, host: Host, client: ChainClient, report: Listener, device: str = "cpu") -> Self:
+        """Return the services for a running peer, which begins to tell contributors if it holds their submissions."""
         services = cls(ChainMonitor(client, report), host, report, device)
         services.custody.serve(host)
         return services
 
     def report_job(self, job_id: int, event: Event) -> None:
-        """Tell the operator about a job."""
+        """Report an event to the operator, with the job's ID in its `job` field and in front of its message."""
         self.report(structs.replace(event, message=event.message and f"job {job_id}: {event.message}", job=job_id))
 
 
 def deployment_folder(services: Services, name: str) -> Path:
-    """Return the folder `name` of the validator's data directory, with a subfolder for the current deployment."""
+    """Return the validator's folder for the files of kind `name` that belong to the current chain and contracts.
+
+    Job IDs repeat between deployments, so each deployment has a subfolder of its own. The folder may not exist yet.
+    """
     client = services.watch.client
     return services.host.directory / name / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
 
 
 class Judge(ABC):
-    """Computes the results of one job.
+    """Computes the results of one job for a validator. There is one subclass for each kind of job.
 
-    Any method may be the first one called, may be canceled at a deadline, and is retried after an exception other than
-    UnsuitableJobError. So a judge that cannot check raises. Only `run` and `follow` overlap with other calls.
-    Deadlines are in chain time.
+    `JobAgent` calls the methods as the job goes on. Any method may be the first one called, may be canceled at a
+    deadline, and is retried after an exception other than UnsuitableJobError. So a judge that cannot check something
+    raises, and does not guess. Only `run` and `follow` overlap with other calls. Deadlines are in chain time.
 
     Attributes:
-        retained_bytes: The disk space that the job may occupy until its data expires. Set by `assess`.
-        pending_bytes: The most that the job may store after `assess`, which sets it.
-        spare_stake: The wei that must stay unallocated, for the bond of an accusation. Set by `assess`.
+        retained_bytes: The disk space that the job may occupy until its data expires. `assess` sets it.
+        pending_bytes: The most that the job may still store after `assess`, which sets it.
+        spare_stake: The wei of stake that must stay free for the bond of an accusation. `assess` sets it.
     """
 
     def __init__(self, services: Services, job_id: int) -> None:
@@ -149,14 +185,20 @@ class Judge(ABC):
 
     @abstractmethod
     async def run(self) -> None:
-        """Own background transfers and delete expired evidence. Returns once the job has ended and is pruned."""
+        """Do the job's background work, and delete its temporary files. Returns once the job has ended and that is
+        done.
+        """
 
     @abstractmethod
     async def assess(self) -> float:
-        """Fetch, pin and try the job's inputs, and return the total seconds of computation to expect.
+        """Decide whether this validator can judge the job, by downloading its inputs and trying them in a sandbox.
+
+        Returns:
+            The seconds of computation that the whole job is expected to take on this machine.
 
         Raises:
-            UnsuitableJobError: The job is invalid, or the most work that it admits exceeds its window or this machine.
+            UnsuitableJobError: The job is invalid, or the most work that it admits exceeds its voting window or this
+                machine.
         """
 
     @abstractmethod
@@ -164,34 +206,64 @@ class Judge(ABC):
         """Do a committee member's work between votes, such as fetching inputs as they appear, until canceled."""
 
     def has_finished(self) -> bool:
-        """Return whether `follow` has nothing left to do. A member waits for that in a closing round."""
+        """Return whether `follow` has nothing left to check.
+
+        A committee member waits for that in the job's last round.
+        """
         return True
 
     async def wants_round(self) -> bool:
-        """Return whether an interim round would settle anything new. Polled while no round is open."""
+        """Return whether a round that opened now, while the job is still running, would have anything new to pay or
+        judge.
+        """
         return False
 
     @abstractmethod
     async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
-        """Fetch and pin a round's inputs, and encode which are held, in 1 to MAX_REPORT_BYTES, by `deadline`.
+        """Download the inputs of a round, and return this validator's report of which ones it holds.
 
-        If the phase is cut short, the call is canceled and repeated with a deadline that has passed.
+        If the other voters end the report phase early, the call is canceled and repeated with a deadline that has
+        passed.
+
+        Args:
+            opened: The event that opened the round.
+            deadline: The chain time by which to return, even if downloads are unfinished.
+
+        Returns:
+            The encoded report for the chain, of 1 to `MAX_REPORT_BYTES` bytes.
         """
 
     @abstractmethod
     async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
-        """Fetch the included inputs, compute the result from them alone, and store its evidence document.
+        """Compute this validator's ballot in a vote, and store the document that explains the result.
 
-        For equal included inputs, every validator and every vote of the round yields an identical result.
+        The result depends only on the inputs that the reports include. For equal inputs, every validator and every vote
+        of the round yields an identical result.
+
+        Args:
+            inputs: The voters' reports of which inputs they hold.
+            contested: The committee's result if this vote decides an appeal, and otherwise None.
         """
 
     @abstractmethod
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
-        """Recompute a result from its own inputs, by `deadline`."""
+        """Recompute a result that others have proposed, from the inputs of their vote, and say whether it is right.
+
+        `deadline` is the chain time by which to answer.
+        """
 
 
 def reimburse(rewards: Mapping[str, int], before: Mapping[str, int], challenger: str, fee: int) -> dict[str, int]:
-    """Move up to `fee` wei to the challenger, from the rewards that its appeal raised above `before`."""
+    """Return the rewards after a successful challenger has been paid back for its appeal.
+
+    Only the accounts that gained from the appeal pay, in proportion to their gains and never more than those.
+
+    Args:
+        rewards: The wei that each account earns according to the jury.
+        before: The wei that each account would have earned without the appeal.
+        challenger: The account that appealed.
+        fee: The most wei to move to the challenger.
+    """
     gains = {account: max(0, rewards[account] - before.get(account, 0)) for account in sorted(rewards)}
     total = sum(gains.values())
     # Rounding down keeps the sum of the cuts within the fee.

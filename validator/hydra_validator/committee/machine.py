@@ -1,4 +1,4 @@
-"""The machine that a validator needs in order to judge a job at the deployment's ceilings."""
+"""Checks of a validator's memory and disk. Each deployment names a machine size that all its jobs may assume."""
 
 import errno
 import shutil
@@ -15,11 +15,15 @@ _OWN_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.ENOMEM, errno.EIO, errno.EROFS)
 
 
 class MachineTooSmallError(HydraError):
-    """This machine could not judge the largest job that the deployment admits."""
+    """This machine has too little memory or disk space to judge the largest job that the deployment admits."""
 
 
 def check_machine(limits: Limits, store: BlockStore) -> None:
-    """Raise MachineTooSmallError unless a job at the ceilings fits. Space that `store` occupies counts as usable."""
+    """Raise MachineTooSmallError unless this machine has the memory and disk space that the deployment's jobs may
+    assume.
+
+    The space that `store` already occupies counts as available.
+    """
     for name, present, nominal in (
         ("memory", psutil.virtual_memory().total, limits.max_memory_bytes),
         ("disk space", free_disk(store) + store.used_bytes(), limits.max_disk_bytes),
@@ -34,14 +38,17 @@ def check_machine(limits: Limits, store: BlockStore) -> None:
 
 
 def free_disk(store: BlockStore) -> int:
-    """Return the bytes that the disk and the quota leave for new blocks."""
+    """Return how many more bytes a block store can take, given its disk's free space and its quota."""
     free = shutil.disk_usage(store.directory).free
     quota = store.quota
     return free if quota is None else min(free, quota - store.used_bytes())
 
 
 def is_own_failure(error: BaseException) -> bool:
-    """Return whether an error shows that this machine lacks memory or a working disk, whatever a peer has sent."""
+    """Return whether an error is this machine's own fault, such as a full disk, and not that of a peer's input.
+
+    A validator must not report an input as missing or false because of such an error.
+    """
     if isinstance(error, OSError):
         return error.errno in _OWN_ERRNOS
     return isinstance(error, MemoryError | QuotaExceededError)

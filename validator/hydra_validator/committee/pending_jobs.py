@@ -1,4 +1,4 @@
-"""The jobs that still need something from a validator, so that a restart does not go through all that have ended."""
+"""A list on disk of the jobs that still need work, so that a restarted validator need not examine all past jobs."""
 
 import contextlib
 
@@ -12,9 +12,10 @@ from hydra_validator.committee.judge import Services, deployment_folder
 
 
 class PendingJobs:
-    """The jobs for which one duty is unfinished, each with the chain time from which it is due. For a single task.
+    """The jobs for which one duty of a validator is unfinished, each with the chain time from which it is due.
 
-    Every running job enters it. One that opened and ended while the validator was offline has left nothing to do.
+    A duty is, for example, deleting a job's data. Every running job is added automatically. A job that opened and ended
+    while the validator was offline is never added, since it has left nothing to do. Only one task may use an instance.
     """
 
     def __init__(self, services: Services, duty: str) -> None:
@@ -33,7 +34,10 @@ class PendingJobs:
             self._due_at = {job_id: 0 for job_id in accepted if (retained_until(history, job_id) or 0) >= history.now}
 
     def due(self, now: int) -> list[int]:
-        """Add the running jobs, save all changes, and return the jobs that are due at a chain time, oldest first."""
+        """Return the IDs of the jobs that are due at the chain time `now`, oldest first.
+
+        This also adds the jobs that are running, and saves all changes since the last call.
+        """
         for job_id in running_jobs(self._history):
             self._due_at.setdefault(job_id, 0)
         if self._due_at != self._saved:
@@ -44,7 +48,9 @@ class PendingJobs:
         return sorted(job_id for job_id, time in self._due_at.items() if time <= now)
 
     def postpone(self, job_id: int, until: int) -> None:
+        """Leave a job out of `due` before the chain time `until`."""
         self._due_at[job_id] = until
 
     def finish(self, job_id: int) -> None:
+        """Remove a job for which the duty is done."""
         del self._due_at[job_id]

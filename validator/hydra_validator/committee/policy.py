@@ -1,4 +1,4 @@
-"""A validator's decisions about its own money: which jobs to accept, and when to appeal. They are all pure."""
+"""A validator's decisions about its own money: which jobs to accept, and when to appeal. Nothing here does I/O."""
 
 from dataclasses import dataclass
 
@@ -19,16 +19,16 @@ STORAGE_FEE_TOKENS = 0.02
 
 @dataclass(frozen=True, slots=True)
 class ValidatorPolicy:
-    """The least that a job must pay, and the most that appeals and accusations may cost.
+    """An operator's limits: the least that a job must pay, and the most that appeals and accusations may cost.
 
     Attributes:
-        currency: The deployment's currency.
-        hourly_fee: Wei per hour of computation; None for `HOURLY_FEE_TOKENS`.
-        annual_return: Percent of the allocated stake per year.
-        appeal_budget: Wei per 30 days for appeals that prove no fault; None for half of the stake, plus one appeal
-            against a result that is false or cannot be checked.
-        storage_fee: Wei per GB and 30 days; None for `STORAGE_FEE_TOKENS`.
-        max_bond: The most wei to risk for one accusation; None for `MAX_BOND_SHARE` of the stake.
+        currency: The deployment's token, for defaults and messages.
+        hourly_fee: The price of an hour of computation in wei, or None for `HOURLY_FEE_TOKENS`.
+        annual_return: The yearly return on the stake that a job locks, in percent.
+        appeal_budget: The wei that may be lost in 30 days on appeals that prove no fault. None means half of the stake,
+            plus one appeal against a result that is false or cannot be checked.
+        storage_fee: The price of storing a GB for 30 days in wei, or None for `STORAGE_FEE_TOKENS`.
+        max_bond: The most wei to risk for one accusation, or None for `MAX_BOND_SHARE` of the stake.
     """
 
     currency: Currency
@@ -41,9 +41,15 @@ class ValidatorPolicy:
     def check_fee(
         self, fee: int, allocation: int, duration: int, compute_seconds: float = 0.0, stored: int = 0
     ) -> None:
-        """Raise UnsuitableJobError unless `fee` wei pay for a job of `duration` seconds.
+        """Raise UnsuitableJobError unless a job's fee covers this validator's prices for stake, computation and
+        storage.
 
-        The price covers the allocation, the computation, and `stored` bytes until the retention period ends.
+        Args:
+            fee: This validator's share of the job's fee, in wei.
+            allocation: The stake that the job locks, in wei.
+            duration: The job's duration in seconds.
+            compute_seconds: The computation that the job is expected to take.
+            stored: The bytes that must be kept until the retention period after the job has passed.
         """
         hourly_fee = HOURLY_FEE_TOKENS * self.currency.unit if self.hourly_fee is None else self.hourly_fee
         storage_fee = STORAGE_FEE_TOKENS * self.currency.unit if self.storage_fee is None else self.storage_fee
@@ -89,19 +95,30 @@ class ValidatorPolicy:
             raise HydraError(f"{needs}; other jobs hold {tokens(allocated)}")
 
     def affords_appeal(self, check: Opinion, fee: int, stake: int, spent: int) -> bool:
-        """Return whether the budget has room for an appeal that costs `fee`, after `spent` on others. All in wei."""
+        """Return whether the operator's budget has room for one more appeal. All amounts are in wei.
+
+        Args:
+            check: This validator's opinion of the result to appeal.
+            fee: The cost of the appeal.
+            stake: This validator's stake, on which the default budget depends.
+            spent: The result of `spent_on_appeals`.
+        """
         if self.appeal_budget is not None:
             budget = self.appeal_budget
         elif check is Opinion.CENSORED:
             budget = stake // 2
         else:
-            # A captured committee would otherwise be safe in a large job. It chooses whether its result can be checked.
+            # A committee that attackers control would otherwise be safe in a job whose appeals exceed the budget. It
+            # also chooses whether its result can be checked, so a failed check counts as much as a false result.
             budget = stake // 2 + fee
         return spent + fee <= budget
 
 
 def spent_on_appeals(history: EventStore, address: str, now: int) -> int:
-    """Return the wei paid in 30 days for appeals that proved no fault. A restart does not reset it."""
+    """Return the wei that `address` has paid in the 30 days before `now` for appeals that have not proved a fault.
+
+    The amount is read from the chain's events, so restarting the validator does not reset it.
+    """
     return sum(
         event.fee
         for event in history.find(Appealed, challenger=address)

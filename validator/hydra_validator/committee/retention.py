@@ -1,7 +1,9 @@
 """What a validator keeps of a job, and for how long.
 
-Anyone can open jobs, so none may occupy the disk for free. Everything is pinned by a tag that names its job. It is kept
-for the retention period if the job has paid this validator, and otherwise until the job ends.
+Anyone can open jobs, so none may occupy the disk for free. Every stored file is *pinned*, which protects it from
+garbage collection, under a *tag* that names its job. If the job has paid this validator, the files stay for the
+retention period after the job's end, so that the sponsor can fetch them. Otherwise they are deleted when the job ends.
+Only the list of rewards is kept forever, because rewards can be claimed at any time.
 """
 
 import asyncio
@@ -34,25 +36,29 @@ from hydra_validator.events import ValidatorTopic
 DAY_SECONDS = 86_400
 RETRY_SECONDS = 600
 BUNDLE_DOCUMENTS = 250
+"""How many final results of past jobs share one pin. See `pin_permanently`."""
 _FULL_BUNDLE, _UNFILLED_BUNDLE = "results/full", "results/unfilled"
 
 _TAG = re.compile(r"(?:inputs|audit)/([0-9]+)/(.*)")
 
 
 def input_tag(job_id: int) -> str:
-    """Return the prefix of the tags that keep a job's inputs and results. A name follows after a slash."""
+    """Return the prefix of the tags under which a job's inputs and results are pinned. A slash and a name follow it."""
     return f"inputs/{job_id}"
 
 
 def pin_for_job(host: Host, job_id: int, cid: Cid) -> None:
-    """Pin content that is already stored, until the job's data expires. Blocking."""
+    """Protect content that is already stored from garbage collection, until the job's data expires. This blocks."""
     pin_as(host, f"{input_tag(job_id)}/{cid}", cid)
 
 
 async def pin_after_proof(host: Host, job_id: int, cid: Cid, account: str) -> None:
-    """`keep` content that `account` has named, once that has proved to have it. Raises ContentNotFoundError.
+    """Pin stored content for a job, once the `account` that has named it has proved that it has the content itself.
 
-    On a hosted network, a member could otherwise obtain anybody's data by naming it. See `protocol.access`.
+    On a hosted network, a member could otherwise obtain anybody's data by naming its CID. See `protocol.access`.
+
+    Raises:
+        ContentNotFoundError: The account has not given the proof.
     """
     # The pin records the proof, so its giver may be offline when this validator restarts.
     # It names the account, or one member's proof would serve another, who could resubmit data that was withdrawn.
@@ -63,13 +69,19 @@ async def pin_after_proof(host: Host, job_id: int, cid: Cid, account: str) -> No
 
 
 def pin_as(host: Host, tag: str, cid: Cid) -> None:
-    """Pin content that is already stored, under a tag. Blocking; raises BlockNotFoundError if it is incomplete."""
+    """Protect content that is already stored from garbage collection, until `tag` is discarded. This blocks.
+
+    Raises:
+        BlockNotFoundError: The store lacks a part of the content.
+    """
     # Pinning through the client would fetch links without a limit.
     host.store.pin(host.ipfs.put_node(tags.node(tag, cid), pin=False))
 
 
 def reserve(services: Services, job_id: int, size: int) -> None:
-    """Set aside `size` bytes for what a job may still store. The reservation survives a restart. Blocking.
+    """Set aside `size` bytes of disk space for what a job may still store, before accepting the job.
+
+    The reservation is a file, so it survives a restart. This blocks.
 
     Raises:
         UnsuitableJobError: The disk cannot hold this and the reservations of the other jobs that are running.
@@ -90,21 +102,21 @@ def reserve(services: Services, job_id: int, size: int) -> None:
 
 
 def release(services: Services, job_id: int) -> None:
-    """Delete the reservation and the inputs of a job that this validator has declined. Blocking."""
+    """Delete the disk reservation and the downloaded inputs of a job that this validator has declined. This blocks."""
     filesystem.remove(deployment_folder(services, "reserved") / str(job_id))
     filesystem.remove(job_folder(services, job_id))
     tags.discard(services.host.store, lambda name: name.startswith(f"{input_tag(job_id)}/"))
 
 
 def job_folder(services: Services, job_id: int) -> Path:
-    """Return the folder for what a validator derives from a job. The folder is deleted when the job's data expires."""
+    """Return the folder for files that a validator computes from a job's data. It is deleted when that data expires."""
     return deployment_folder(services, "derived") / str(job_id)
 
 
 async def fetch_results(services: Services) -> None:
-    """Fetch the final results and models that this validator must keep, until canceled.
+    """Download and pin the final result and the model of each ended job that this validator must keep, until canceled.
 
-    It has computed most of them itself, but it may have missed the last vote or have been outvoted.
+    The validator has computed most of them itself, but it may have missed the last vote or have been outvoted.
     """
     watch = services.watch
     await watch.until_time(1)
@@ -151,7 +163,7 @@ async def _fetch_result(services: Services, job_id: int) -> None:
 
 
 async def delete_expired(services: Services) -> None:
-    """Delete each job's data when it expires, until canceled."""
+    """Delete the files of each ended job once this validator need no longer keep them, until canceled."""
     watch = services.watch
     await watch.until_time(1)
     pending = await watch.call(PendingJobs, services, "delete")
@@ -193,10 +205,10 @@ def _delete(services: Services, expired: Collection[int]) -> None:
 
 
 def pin_permanently(store: BlockStore, documents: Sequence[Cid]) -> None:
-    """Pin the root blocks of final documents in bundles. Blocking.
+    """Keep forever the root blocks of the final result documents of past jobs, which late claims of rewards need.
 
-    A pin for each would be read at every start and announced every few minutes, for ever. Claimants find a document
-    without an announcement, because they ask the validators.
+    A pin for each document would be read at every start and announced every few minutes. So up to `BUNDLE_DOCUMENTS`
+    share one pin. Claimants find a document without an announcement, because they ask the validators. This blocks.
     """
     names = {pin: tags.read(store, pin) for pin in store.pins()}
     unfilled = {pin: bundle for pin, (name, bundle) in names.items() if name == _UNFILLED_BUNDLE}
@@ -222,7 +234,9 @@ def _put(store: BlockStore, node: dag.Node) -> Cid:
 
 
 def _expiry(services: Services, job_id: int) -> int:
-    """Return the last chain time at which an ended job's data is kept, which has passed unless it paid a fee here."""
+    """Return the last chain time at which an ended job's data is kept. It has passed unless the job paid this
+    validator.
+    """
     watch = services.watch
     history = watch.client.history
     me = watch.client.address

@@ -1,4 +1,8 @@
-"""Sandboxes and memory for the judges' computations. Anyone can open jobs, so no job may exhaust what others need."""
+"""Share a validator's memory among the sandboxed computations of all jobs, and limit each computation.
+
+Anyone can open jobs, so no job may exhaust what the others need. A *sandbox* is a confined child process, which can be
+killed when a stranger's input makes it hang or grow.
+"""
 
 import asyncio
 import contextlib
@@ -26,7 +30,7 @@ T = TypeVar("T")
 
 
 class TimeSliceQueue:
-    """A queue in which work starts when the previous work has ended, or has had its turn of `seconds`."""
+    """A queue that runs one piece of work at a time, but lets the next one start after `seconds` at the latest."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
@@ -34,7 +38,9 @@ class TimeSliceQueue:
 
     @contextlib.asynccontextmanager
     async def take(self) -> AsyncIterator[None]:
-        """Wait for a turn. The work may go on after it is over."""
+        """Wait for a turn, which lasts until the context is left or its time is up. Work that runs longer is not
+        stopped.
+        """
         await self._lock.acquire()
         with contextlib.ExitStack() as turn:
             turn.callback(self._lock.release)
@@ -51,10 +57,16 @@ class _Failure(NamedTuple):
 
 
 class SandboxScheduler:
-    """Decides when a computation may start, and runs it in a sandbox.
+    """Decides when a validator's computations may start, and runs them in sandboxes with limits on time and memory.
 
-    A *trial* is work for a job that pays this validator nothing yet. Trials take turns, and take no memory while paid
-    work is waiting for it. *Spare* work can be put off, and gives its memory back when any other work waits for it.
+    A caller first reserves memory at one of three priorities, and then calls `run`:
+
+    - `paid` is for a job that this validator has accepted, or for a vote.
+    - `trial` is for a job that pays nothing yet. Trials take turns, and take no memory while paid work waits for it.
+    - `spare` is for work that can be put off. It must give its memory back when any other work waits for it.
+
+    Attributes:
+        memory: The bytes that all computations may reserve together.
     """
 
     def __init__(self) -> None:
@@ -65,9 +77,12 @@ class SandboxScheduler:
         self._failures: LRUCache[str, _Failure] = LRUCache(_REMEMBERED_FAILURES)
 
     def limits(self, seconds: float, memory: int | None = None) -> CallLimits:
-        """Return the limits for work that may take `seconds` and is estimated to need `memory` bytes.
+        """Return the time and memory beyond which to kill a sandbox, with allowances for starting up.
 
-        Paid work names no estimate and may use the whole share, since killing it would cost honest participants.
+        Args:
+            seconds: The time that the work itself may take.
+            memory: The bytes that the work is estimated to need. Paid work names no estimate and may use all that the
+                scheduler has, since killing it would cost honest participants their pay.
         """
         allowed = self.memory + LIBRARY_BYTES
         if memory is not None:
@@ -75,17 +90,18 @@ class SandboxScheduler:
         return CallLimits(BASE_SECONDS + seconds, allowed)
 
     async def run(self, subject: str, call: partial[T], limits: CallLimits, where: Sandbox | Grant = NOTHING) -> T:
-        """Return the result of a call in a sandbox. Canceling it kills the child.
+        """Call a function in a sandbox, and return its result. Canceling this kills the sandbox's process.
 
         Args:
             subject: Names the input, such as "the program of job 3". After a failure, calls for the same subject fail
                 at once for a pause, which is at least as long as the failed call and doubles each time.
-            call: See `Sandbox.call`.
-            limits: When to kill the child.
-            where: The sandbox, if the call depends on earlier ones, or else the grant of a temporary one.
+            call: The function and its arguments. See `Sandbox.call`.
+            limits: The time and memory beyond which to kill the process.
+            where: The sandbox to use, if the call depends on earlier ones. Otherwise, what a temporary sandbox may
+                access.
 
         Raises:
-            CouldNotCheckError: The child crashed or was killed, now or recently.
+            CouldNotCheckError: The process crashed or was killed, now or recently.
             HydraError: The function raised it.
         """
         started = time.monotonic()
@@ -109,7 +125,7 @@ class SandboxScheduler:
 
     @contextlib.asynccontextmanager
     async def paid(self, memory: int = 0) -> AsyncIterator[None]:
-        """Wait until `memory` bytes are free, and reserve them."""
+        """Wait until `memory` bytes are free, and reserve them for paid work while the context is active."""
         self._paid_waiting += 1
         try:
             await self._until(lambda: self._fits(memory))
@@ -121,7 +137,10 @@ class SandboxScheduler:
 
     @contextlib.asynccontextmanager
     async def trial(self, memory: int = 0) -> AsyncIterator[None]:
-        """Like `paid`, but also wait for a turn among the trials."""
+        """Reserve `memory` bytes for trying a job that is not accepted yet.
+
+        Waits for paid work and for earlier trials.
+        """
 
         def may_start() -> bool:
             return self._fits(memory) and not (memory and self._paid_waiting)
@@ -142,12 +161,15 @@ class SandboxScheduler:
 
     @property
     def is_memory_wanted(self) -> bool:
-        """Whether paid work or a trial is waiting for memory, so that `spare` work must end."""
+        """Whether paid work or a trial is waiting for memory, in which case work of the priority `spare` must end."""
         return bool(self._paid_waiting or self._trials_waiting)
 
     @contextlib.asynccontextmanager
     async def spare(self, memory: int) -> AsyncIterator[None]:
-        """Like `paid`, but also wait until no other work wants memory. The caller must watch `is_memory_wanted`."""
+        """Reserve `memory` bytes for work that can be put off, once no other work is waiting for memory.
+
+        The caller must watch `is_memory_wanted`, and leave the context when that becomes true.
+        """
         await self._until(lambda: self._fits(memory) and not self.is_memory_wanted)
         async with self._reserving(memory):
             yield

@@ -1,4 +1,4 @@
-"""Votes and proposals as recorded by events, and ballots as stored between commit and reveal."""
+"""Read the state of a vote from the chain's events, and compute the commitment that hides a ballot until its reveal."""
 
 from dataclasses import replace
 
@@ -12,6 +12,7 @@ from hydra_node.chain.events.store import EventStore
 from hydra_validator.committee.judge import ProposedResult, VoteInputs
 
 ABSTENTION = Ballot(Result(bytes(32), 0, last=False, penalties=[], evidence_cid=""), 0, fault=False)
+"""The ballot of a validator that could not compute a result. It forfeits the fee, but costs no stake."""
 
 
 def salt_of(client: ChainClient, opened: events.VoteOpened) -> bytes:
@@ -34,7 +35,7 @@ def commitment_of(client: ChainClient, opened: events.VoteOpened, ballot: Ballot
 
 
 def current_schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
-    """Return the vote of a `VoteOpened` event with its current deadlines."""
+    """Return the vote that `opened` announces, with the deadlines of its three phases as they stand now."""
     vote = opened.vote
     # The contract shortens a phase once enough voters have acted in it, so the opening event's times may be stale.
     for event in history.find(events.VoteRescheduled, vote_id=opened.vote_id)[-1:]:
@@ -43,7 +44,7 @@ def current_schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
 
 
 def inputs_of(history: EventStore, vote_id: int) -> VoteInputs:
-    """Return the reports of a vote so far."""
+    """Return the reports so far in which the voters of a vote have said which inputs they hold."""
     (vote,) = history.find(events.VoteOpened, vote_id=vote_id)
     (opened,) = history.find(events.RoundOpened, job_id=vote.job_id, round=vote.round)
     reported = history.find(events.Reported, vote_id=vote_id)
@@ -52,7 +53,7 @@ def inputs_of(history: EventStore, vote_id: int) -> VoteInputs:
 
 
 def proposal_of(history: EventStore, event: events.ResultProposed | events.RoundSettled) -> ProposedResult:
-    """Return the result of a `ResultProposed` or `RoundSettled` event with its inputs and latest challenger."""
+    """Return the result that `event` announces, with the reports of its vote and the round's latest challenger."""
     appeals = history.find(events.Appealed, job_id=event.job_id, round=event.round)
     challenger = appeals[-1].challenger.lower() if appeals else ""
     return ProposedResult(inputs_of(history, event.vote_id), event.result, challenger)

@@ -1,8 +1,8 @@
-"""Is an item on the campaign's topic? Being unlike the reference is not enough to be off topic.
+"""Find the submitted items that are off a campaign's topic, without rejecting those that are merely unfamiliar.
 
-The anomaly detector tells which items are unfamiliar. A group that the reference lacks is unfamiliar too, but it still
-has relatives in the reference. An off-topic item is about as far from its nearest relative as two arbitrary reference
-items are from each other.
+The anomaly detector tells which items are unlike the sponsor's reference set. An *absent group*, an honest population
+that the reference lacks, is unfamiliar too, but it still has near relatives in the reference. An off-topic item is
+about as far from its nearest relative as two arbitrary reference items are from each other.
 """
 
 import math
@@ -34,13 +34,18 @@ _SAMPLE, _NOISE_ROWS = 1024, 64
 
 
 class AnomalyDetector:
-    """Scores how unusual an item is: the sum of three measures, each in units of the reference's own spread.
+    """Scores how unlike a campaign's reference set an item is. A high score alone rejects nothing.
+
+    The score is the sum of three measures, each in units of the reference's own spread:
 
     - The distance to the nearest reference item (Ramaswamy et al. 2000) is sharp if the reference is clean.
-    - The mean distance to the ten nearest items of the reference's `core` holds if the reference has anomalies itself.
+    - The mean distance to the ten nearest items of the `core` holds if the reference has anomalies itself.
     - An isolation forest (Liu et al. 2008) notices single features that are out of range. It has half the weight.
 
-    `usual` holds the measures (3, n) of the reference, each taken without the item itself.
+    Attributes:
+        core: The features of the nine tenths of the reference that are least isolated.
+        usual: The three measures (3, n) of the reference's items, each taken without the item itself.
+        unfamiliar: The score that a tenth of the reference exceeds. Above it, an item's topic is examined.
     """
 
     def __init__(self, features: Features, seed: int) -> None:
@@ -61,7 +66,7 @@ class AnomalyDetector:
         self.unfamiliar = percentile(self._combine(self.usual), _UNFAMILIAR_PERCENTILE)
 
     def score(self, features: Features) -> Integers:
-        """Return the anomaly score (n,) of each row, which is about 0 for a typical one."""
+        """Return the anomaly score (n,) of each item, given its `features` (n, d). It is about 0 for a typical item."""
         isolation = np.sum([_isolation(forest, features) for forest in self.forests], axis=0) // _FOLDS
         to_nearest = nearest(features, self.features, 1)
         to_core = nearest(features, self.core, _NEIGHBORS)
@@ -77,15 +82,16 @@ class AnomalyDetector:
 
 
 class ClassAffinity:
-    """How much an embedding has in common with a class as a whole: its product with the mean of the nearest class.
+    """Finds off-topic items by their *affinity*: the largest dot product of their embedding with the mean of a class.
 
-    In a broad reference, even the nearest item is far away, for honest items as for others. The mean still tells them
-    apart. If the classes are about nothing in particular, many reference items are weak too, and this says nothing.
+    In a broad reference set, even the nearest item is far away, for honest items as for others. The mean still tells
+    them apart. If the classes are about nothing in particular, many reference items have a weak affinity too, and this
+    check rejects nothing.
 
     Attributes:
-        centers: The means (d, classes) of the classes that are not rare.
+        centers: The means (d, classes) of the reference's classes that are not rare.
         limits: The affinity (classes,) below which an item is weak.
-        honest_rate: The share of an absent group that may be weak.
+        honest_rate: The share of weak items to expect from an honest population that the reference lacks.
     """
 
     def __init__(self, reference: Rows) -> None:
@@ -103,22 +109,23 @@ class ClassAffinity:
         self.honest_rate = rate(np.concatenate(weak)) + _WEAK_IN_ABSENT_GROUP
 
     def reject(self, features: Features) -> Mask:
-        """Return which items of one submission are off topic."""
+        """Return a mask (n,) of the off-topic items of one submission, given their embeddings `features` (n, d)."""
         affinity = multiply(features.astype(np.float64), self.centers)
         shortfall = self.limits[affinity.argmax(axis=1)] - affinity.max(axis=1)
         return select_junk(shortfall, shortfall > 0, self.honest_rate, _WEAK_OFF_TOPIC)
 
 
 class TopicBoundary:
-    """How far a campaign's topic reaches beyond its reference.
+    """Decides which texts or images are off a campaign's topic, by their distance to the sponsor's reference set.
 
     Attributes:
-        reference: The reference set.
-        remote: The distance to the nearest reference item that most of an absent group stays within.
+        reference: The encoded reference set.
+        remote: The distance to the nearest reference item within which most of an honest but unfamiliar population
+            stays.
         remote_by_class: Like `remote`, to the nearest item of the same class, for the classes that the reference knows
             well.
         unrelated: The distance to the nearest reference item beyond which an item is off topic in any submission.
-        affinity: The measure for a whole submission, if the features are embeddings.
+        affinity: A further check of a whole submission, if the features are embeddings.
     """
 
     def __init__(self, reference: Rows, rare_classes: Sequence[int], *, are_embeddings: bool) -> None:
@@ -137,11 +144,16 @@ class TopicBoundary:
         self.affinity = ClassAffinity(covered) if are_embeddings and covered else None
 
     def find_unrelated(self, rows: Rows) -> Mask:
-        """Return which items are off topic whatever their submission."""
+        """Return a mask (n,) of the items that are so far from the whole reference set that each is off topic on its
+        own.
+        """
         return _to_nearest(rows.features, self.reference.features) > self.unrelated
 
     def reject(self, rows: Rows, is_unfamiliar: Mask) -> Mask:
-        """Return which items of one submission are off topic, given those that the anomaly detector singles out."""
+        """Return a mask (n,) of the off-topic items of one submission, if it has more remote items than an honest one.
+
+        `is_unfamiliar` (n,) marks the items with a high anomaly score. Only those are tested by their distance.
+        """
         excess = _to_nearest(rows.features, self.reference.features) - self.remote
         for label in self.remote_by_class.keys() & rows.labels.tolist():
             relatives = self.reference.features[self.reference.labels == label]
@@ -153,10 +165,12 @@ class TopicBoundary:
 
 
 class TableTopic:
-    """A table's columns already fix its topic, so a row is off it only if its numbers are as isolated as noise.
+    """Finds the rows of a submitted table whose numbers are random noise. It replaces `TopicBoundary` for tables.
+
+    A table's columns already fix its topic, so a row is off topic only if its numbers are as isolated as noise.
 
     Attributes:
-        numbers: The numbers (n, p) of the reference.
+        numbers: The numeric features (n, p) of the reference set.
         remote: The distance to the nearest other row that most rows of uniform noise exceed.
     """
 
@@ -172,11 +186,14 @@ class TableTopic:
             self.remote = max(percentile(usual, 95), percentile(of_noise, 50) * 0.6)
 
     def find_unrelated(self, rows: Rows) -> Mask:
-        """Return no row, since none is off topic on its own."""
+        """Return a mask (n,) that is all False, since no row of a table is rejected as off topic on its own."""
         return np.zeros(len(rows), np.bool_)
 
     def reject(self, rows: Rows, is_unfamiliar: Mask) -> Mask:
-        """Return which unfamiliar rows of one submission are noise. An absent group's are near each other."""
+        """Return a mask (n,) of the rows of one submission that are noise, among those that `is_unfamiliar` (n,) marks.
+
+        The rows of an honest population that the reference lacks are near each other, and pass.
+        """
         rejected = np.zeros(len(rows), np.bool_)
         given = rows.features[is_unfamiliar, : self.numbers.shape[1]]
         if given.size:

@@ -1,8 +1,9 @@
-"""Do the parts of an item belong together: its words, its columns, its pixels, its prompt and its reply?
+"""Find the submitted items that are noise, because their words, columns, pixels, or prompt and reply do not fit.
 
 Where it can, a check compares an item with a scrambled version of the same item or submission. Both share their
-dialect, their population and their light, so none of these counts against the item. Each check takes the reference and
-the items of one submission, both in random order, and returns those that it rejects.
+dialect, their population and their light, so none of these counts against the item. Each check takes the encoded
+reference set and the `n` items of one submission, both in random order, and returns a mask (n,) of those that it
+rejects. The measures that it reads are in `Rows.texture`.
 """
 
 import itertools
@@ -38,9 +39,10 @@ _NOISY = ((2, 0.25), (3.5, 0.02), (10, 0.0))
 
 
 def reject_word_salad(reference: Rows, rows: Rows) -> Mask:
-    """Reject texts that are no likelier forward than backward, as half of all salad is.
+    """Return a mask (n,) of the submitted texts whose words seem to be in random order.
 
-    The pretrained language model is known to read English. In any other language, it and the reference's own pairs of
+    A text is flagged if a language model finds it no likelier forward than backward, as is true of half of all random
+    orders. The pretrained model is known to read English. In any other language, it and the reference's own pairs of
     words count only as far as they prove right on the reference's texts in that language.
     """
     rejected = np.zeros(len(rows), np.bool_)
@@ -81,7 +83,7 @@ def _foreign_salad(usual: Values, given: Values) -> Mask:
 
 
 def reject_blank_photos(reference: Rows, rows: Rows) -> Mask:
-    """Reject photos that show only a blur or only static, unless the reference has such pictures too."""
+    """Return a mask (n,) of the submitted photos that show only a blur or static, unless the reference's do."""
     sharpness, grain = rows.texture.T
     usual_sharpness, usual_grain = reference.texture.T
     blurred = sharpness < min(_BLURRED, percentile(usual_sharpness, 2) / 2)
@@ -90,7 +92,10 @@ def reject_blank_photos(reference: Rows, rows: Rows) -> Mask:
 
 
 def reject_blank_clips(reference: Rows, rows: Rows) -> Mask:
-    """Reject recordings of only noise, hum or silence, unless the reference consists of such steady sounds too."""
+    """Return a mask (n,) of the submitted recordings that hold only noise, hum or silence.
+
+    Nothing is rejected if the reference set consists of such steady sounds too.
+    """
     usual, articulation = reference.texture[:, 0], rows.texture[:, 0]
     if len(usual) and percentile(usual, 50) < _DULL:
         return np.zeros(len(rows), np.bool_)
@@ -100,9 +105,11 @@ def reject_blank_clips(reference: Rows, rows: Rows) -> Mask:
 
 
 def reject_unrelated_replies(reference: Rows, rows: Rows, unreadable: Sequence[str]) -> Mask:
-    """Reject replies that echo their prompt, or that are no nearer to it than other replies of the submission.
+    """Return a mask (n,) of the submitted conversations whose reply only echoes the prompt, or has nothing to do with
+    it.
 
-    In the `unreadable` languages, only a literal echo can be recognized.
+    A reply is flagged as unrelated if it is no nearer to its prompt than other replies of the submission are. In the
+    `unreadable` languages, which the encoder does not know, only a literal echo can be recognized.
     """
     usual_distance, usual_excess = _measure_replies(reference.features)
     distance, excess = _measure_replies(rows.features)
@@ -124,12 +131,13 @@ def _measure_replies(features: Features) -> tuple[Integers, Integers]:
 
 
 def reject_shuffled_rows(reference: Rows, rows: Rows, categories: int) -> Mask:
-    """Reject rows with pairs of values that are common in the reference, but hardly ever occur together.
+    """Return a mask (n,) of the submitted table rows that seem to be assembled from the cells of different rows.
 
-    Rare values cannot form such a pair. Nor does a pair count if it is characteristic of its submission: a reference
-    may have many women and many engineers, and just lack the women who are engineers.
+    Such a row has pairs of values that are each common in the reference, but hardly ever occur together. Rare values
+    cannot form such a pair. Nor does a pair count if it is characteristic of its submission: a reference may have many
+    women and many engineers, and just lack the women who are engineers.
 
-    The first `categories` columns of the texture are categories, and the others are numbers.
+    The first `categories` columns of `Rows.texture` are categories, and the others are numbers.
     """
     known = _levels(reference.texture, reference.texture, categories)
     # A population may be smaller in every measure, so its numbers may also be read on a scale of its own.
@@ -182,9 +190,10 @@ def _shortfall(expected: Values, observed: Integers) -> Values:
 
 
 def reject_noisy_pixels(reference: Rows, rows: Rows) -> Mask:
-    """Reject small images whose Mahalanobis distance is a multiple of the usual one, as with noise.
+    """Return a mask (n,) of the submitted small images, such as 8 by 8 digits, that seem to be noise.
 
-    Each set is measured from its own median, so another style of writing or drawing is no surprise.
+    An image is flagged if its Mahalanobis distance is a multiple of the usual one in the reference. The submission is
+    measured from its own median, so another style of writing or drawing is no surprise.
     """
     known, given = _deviations(reference.features), _deviations(rows.features)
     scatter = multiply(known.T, known)

@@ -28,20 +28,31 @@ from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.sound import fingerprints
 
 PIECE = 256
-"""How many items are encoded at a time, which bounds the memory that a large submission or reference takes."""
+"""How many items are encoded at a time, which bounds the memory that a large submission or reference set takes."""
 _DETAILS_IN_MEMORY = 512  # a recording of 30 s has half a megabyte, and a photo 8 kB
 _CHECKSUM_BYTES = 4
 
 
 class StoredDetail(NamedTuple):
-    """Stands for an `photo_alignment.Photo` or a `fingerprints.Fingerprint` on disk."""
+    """A reference to a photo's or recording's data for detecting copies, which a `FeatureStore` keeps on disk.
+
+    That data is too large to hold in memory for every item of a campaign.
+
+    Attributes:
+        is_photo: Whether the data is a `photo_alignment.Photo`. Otherwise it is a `fingerprints.Fingerprint`.
+        key: The hash under which it is stored.
+    """
 
     is_photo: bool
     key: bytes
 
 
 class FeatureStore:
-    """The encoded items and the comparisons of one campaign, in a `folder` that processes may share, or in memory."""
+    """A cache of the slow parts of scoring one campaign: the encoded items, and the comparisons of photos and
+    recordings.
+
+    The cache is in `folder`, which several processes may share, or in memory if that is None. It changes no score.
+    """
 
     def __init__(self, folder: Path | None = None) -> None:
         self._folder = folder
@@ -49,15 +60,25 @@ class FeatureStore:
         self._detail = lru_cache(_DETAILS_IN_MEMORY)(self._read_detail)
 
     def rows(self, items: Sequence[Item], encode: Callable[[Sequence[Item]], Rows]) -> Rows:
-        """Return `encode(items)` for at least one item, with details on disk. Every call must pass the same encoder."""
+        """Return `encode(items)`, from the cache if these items were encoded before. There must be at least one item.
+
+        Photos and fingerprints in the result are replaced as by `store_details`. Every call must pass the same encoder.
+        """
         return Rows.join([self._piece(items[start : start + PIECE], encode) for start in range(0, len(items), PIECE)])
 
     def store_details(self, rows: Rows) -> Rows:
-        """Return the rows with a `StoredDetail` in the place of each photo or fingerprint."""
+        """Move the rows' bulky data for detecting copied photos or recordings to the cache.
+
+        Returns:
+            The same rows, with a small `StoredDetail` in the place of each photo or fingerprint.
+        """
         return replace(rows, content=np.fromiter(map(self._store_detail, rows.content), object))
 
     def mismatch(self, new: StoredDetail, earlier: Sequence[StoredDetail]) -> float:
-        """Return `photo_alignment.mismatch` for photos, or `fingerprints.mismatch` for recordings."""
+        """Return how unlikely a photo or recording is to be a copy of one of the `earlier` ones: about 0 for a copy.
+
+        This caches the result of `photo_alignment.mismatch` or `fingerprints.mismatch`.
+        """
         key = _key(b"mismatch", new.key, *(each.key for each in earlier))
         found: float | None = self._get(key)
         if found is None:

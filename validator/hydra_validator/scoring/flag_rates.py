@@ -1,8 +1,8 @@
-"""How many items of a submission are junk, and which?
+"""Estimate how many items of a submission are junk from how many a check has flagged, and choose which to reject.
 
-A check flags items. It flags most junk, but also some honest items, so a single flag proves little. What counts is the
-excess of flags over those that an honest submission would get (Rogan and Gladen 1978). Without an excess nothing is
-rejected, so an honest submission keeps its hard and unusual items.
+A check flags most junk, but also some honest items, so a single flag proves little. What counts is the excess of flags
+over those that an honest submission would get (Rogan and Gladen 1978). Without an excess nothing is rejected, so an
+honest submission keeps its hard and unusual items.
 """
 
 import math
@@ -21,11 +21,14 @@ _LEAST_CONTRAST = 0.2  # between the two rates, below which flags say nothing
 
 
 def select_junk(suspicion: NDArray[Any], flagged: Mask, honest_rate: float | Values, junk_rate: float) -> Mask:
-    """Return the most suspicious items, as many as the flags show to be junk.
+    """Return a mask (n,) of the items of a submission to reject, after an imperfect check has flagged some of them.
+
+    The number of junk items is estimated from the excess of flags over what chance explains. That many of the most
+    suspicious items are selected, and a quarter more. If an honest submission could have as many flags, none is.
 
     Args:
-        suspicion: Ranks the items (n,), the highest first.
-        flagged: The items (n,) that failed the check.
+        suspicion: A number (n,) for each item. The highest are rejected first.
+        flagged: The mask (n,) of the items that failed the check.
         honest_rate: The chance that an honest item is flagged, for all items or for each (n,).
         junk_rate: The chance that a junk item is flagged.
     """
@@ -47,10 +50,13 @@ def select_junk(suspicion: NDArray[Any], flagged: Mask, honest_rate: float | Val
 
 
 def rate(flagged: Mask) -> float:
-    """Estimate the chance of a flag from a sample, by Laplace's rule, which never claims certainty."""
+    """Estimate the chance that an item is flagged from a sample's mask, by Laplace's rule, which never gives 0 or 1."""
     return (int(flagged.sum()) + 1) / (len(flagged) + 2)
 
 
 def percentile(values: NDArray[Any], percent: int) -> float:
-    """Return the value that `percent` of the others lie below. Nothing is interpolated, so nothing is rounded."""
+    """Return a percentile of `values` by picking one of them.
+
+    Nothing is interpolated, so all machines agree exactly.
+    """
     return float(np.sort(values)[(len(values) - 1) * percent // 100])

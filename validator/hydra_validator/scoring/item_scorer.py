@@ -1,7 +1,7 @@
-"""The three questions about an item, asked of one submission after another: is it new, valid, and needed?
+"""Score the items of one submission after another, by asking of each whether it is new, valid and needed.
 
-Copies and noise are refused from anybody. An item's topic and label are judged only as far as the reference knows its
-class and the encoder its language, and an invited contributor is believed where it merely differs from the reference.
+Copies and noise are refused from anybody. An item's topic and label are judged only as far as the reference set knows
+its class and the encoder its language. An invited contributor is believed where it merely differs from the reference.
 """
 
 from collections import Counter
@@ -35,14 +35,23 @@ from hydra_validator.scoring.rare_labels import reject_rare_labels
 from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
 
 Reasons = NDArray[np.object_]
+"""For each item, why it is rejected, or "" if it is not."""
 Signal = Callable[[Rows, Rows], Mask]
-"""Maps the reference and the items of one submission to those that it rejects."""
+"""A check for noise, as in `coherence`. It takes the reference and one submission, and returns a mask of rejections."""
 _UNRELIABLE = 1 / 6  # the share of wrong labels beyond which those that cannot be checked are not believed
 _SAMPLE = 1024  # reference items that a `Signal` sees
 
 
 class ScoredItems(NamedTuple):
-    """For each of `n` items: its bucket (0 if rejected), its reason ("" if accepted), and what led to them."""
+    """The verdicts on the `n` examined items of one submission. Each field has the shape (n,).
+
+    Attributes:
+        buckets: The item's score, or 0 if it is rejected.
+        reasons: Why the item is rejected, or "" if it is accepted.
+        unchecked: Whether the item is accepted although the scorer could not judge it.
+        anomaly: How unlike the reference set the item is.
+        novelty: How far the item is from being a copy. Below 1, it is suspicious.
+    """
 
     buckets: Integers
     reasons: Reasons
@@ -52,7 +61,18 @@ class ScoredItems(NamedTuple):
 
 
 class ItemScorer:
-    """Scores submissions in commit order, since a copy belongs to the first."""
+    """Applies all checks to the items of a campaign's submissions: for copies, topic, noise and wrong labels.
+
+    It remembers the accepted items, so submissions must be scored in the order of their commitments on chain.
+
+    Args:
+        whole_reference: The sponsor's clean examples, with their repeats.
+        encoder: Turns items into features.
+        exempt: The classes and languages that the reference set knows too little to judge.
+        authorship: Who provides the content of an item.
+        seed: A random seed that contributors do not know.
+        store: The cache of features.
+    """
 
     def __init__(
         self,
@@ -64,7 +84,7 @@ class ItemScorer:
         seed: int,
         store: FeatureStore,
     ) -> None:
-        """Fit on a reference set, with its repeats. The `seed` is unknown to contributors."""
+        """Fit all checks on the reference set."""
         self.view = view = encoder.view
         self.encoder = encoder
         self.exempt = exempt
@@ -100,11 +120,17 @@ class ItemScorer:
         self.need = NeedEstimator(reference, classes)
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Return the rows of well-formed items, for `score`."""
+        """Encode well-formed items as the features that `score` takes."""
         return self.encoder.encode(items)
 
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
-        """Score the well-formed `items` of the next submission, given as `rows`. There must be at least one."""
+        """Decide which items of the next submission are accepted and what they earn, and remember the accepted ones.
+
+        Args:
+            items: The submission's well-formed items. There must be at least one.
+            rows: The same items as `encode` returns them.
+            is_invited: Whether the sponsor vouches for the contributor, which relaxes some checks and allows a bonus.
+        """
         rows = self._in_context(rows, items)
         foreign = np.isin(rows.language, self.exempt.languages[1:])
         unreadable = np.isin(rows.language, self.unreadable)
@@ -213,7 +239,7 @@ class ItemScorer:
         """Return the `LabelVerdict` (n,) on each label."""
         verdicts, is_distrusted = np.full(len(rows), LabelVerdict.PLAUSIBLE), False
         if self.view.modality == "audio":
-            # Other transcripts have nothing in common, so unlike a rare class they have no say and face no test.
+            # Other transcripts have nothing in common, so unlike a rare class they are neither evidence nor tested.
             if self.labels and not rows.rare.all():
                 verdicts[~rows.rare], _ = self.labels.judge(rows.take(~rows.rare), is_invited=is_invited)
             return verdicts
@@ -228,7 +254,7 @@ class ItemScorer:
         return verdicts
 
     def _has_known_topic(self, rows: Rows, unreadable: Mask, *, is_invited: bool) -> Mask:
-        """Return which items (n,) the reference is a measure for."""
+        """Return a mask (n,) of the items whose topic can fairly be compared with that of the reference."""
         if self.authorship is not Authorship.CONTRIBUTOR:
             return np.zeros(len(rows), np.bool_)  # the sponsor chose the topic
         if isinstance(self.topic, TableTopic):
@@ -241,11 +267,14 @@ class ItemScorer:
 
 
 class SmallReferenceScorer:
-    """Takes the place of both the encoder and the `ItemScorer`.
+    """Replaces `ItemScorer` in a campaign whose reference set is too small to learn from, or is empty.
+
+    Exact copies are refused, and so are blank or copied recordings, which take no examples to recognize. Everything
+    else is accepted, and marked as unchecked.
 
     Attributes:
         seen: The digests of the contents of the reference and of the accepted items.
-        recordings: The same items, if contributors record them.
+        recordings: An index of the same items for finding copies, if contributors record them, and otherwise None.
     """
 
     def __init__(self, view: RowView, authorship: Authorship, reference: Sequence[Item], store: FeatureStore) -> None:
@@ -259,14 +288,18 @@ class SmallReferenceScorer:
             self.recordings = DuplicateIndex.of_recordings(self._speech.encode(reference), store)
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Return rows without features, unless they are recordings."""
+        """Encode well-formed items for `score`. Only recordings get features, since nothing else is examined."""
         if self.recordings:
             return self._speech.encode(items)
         nothing = np.zeros((len(items), 0), np.int8)
         return Rows.of(self.view.labels(items), nothing, nothing, [None] * len(items))
 
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
-        """Score the well-formed `items` of the next submission."""
+        """Reject the copies and blank recordings among the next submission's `items`, and accept the rest as unchecked.
+
+        `rows` are the same well-formed items as `encode` returns them. A contributor that `is_invited` may send very
+        few.
+        """
         is_own_content = self.authorship is Authorship.CONTRIBUTOR  # otherwise, equal answers are no copies
         contents = map(self.view.content_digest, items) if is_own_content else items
         first_places: dict[bytes, int] = {}

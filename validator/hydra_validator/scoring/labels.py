@@ -1,10 +1,11 @@
-"""Are a submission's labels right, even where the reference knows little?
+"""Find the items of a submission whose labels are probably wrong, even where the reference set knows little.
 
 A Gaussian process on one-hot labels (Rasmussen and Williams 2006, sections 6.5 and 5.4.2) gives each class a score, and
-all scores shrink to zero far from its data. That allows two questions that an unfamiliar population passes:
+all scores shrink to zero far from its data. That allows two tests that an honest but unfamiliar population passes:
 
 - Does a label contradict the reference where the reference is sure?
-- Is it unsupported even when the other items of its submission have a say? Honest labels agree with each other.
+- Is a label still unsupported when the classifier also learns from the other items of its submission? Honest labels
+  agree with each other.
 
 An invited contributor may know better than the reference. Its label stands if its own other items support it, which
 they do for a truth that the reference lacks, and do not for a slip.
@@ -40,20 +41,20 @@ _ABSURD_WIDTHS = 100  # of the reference's range; prices and incomes have long t
 
 
 class LabelVerdict(IntEnum):
-    """The outcome of checking an item's label."""
+    """The outcome of checking one submitted item's label: rejected, kept almost unpaid, or accepted."""
 
     REJECTED = 0
     IMPLAUSIBLE = 1
-    """The item is kept but not paid. Otherwise every good submission could include a few wrong labels for pay."""
+    """The item is kept, but gets the lowest score. Otherwise a good submission could add a few wrong labels for pay."""
     PLAUSIBLE = 2
 
 
 class LabelAssessment(NamedTuple):
-    """A classifier's assessment of the labels of `n` items.
+    """How well a classifier agrees with the given labels of `n` items.
 
     Attributes:
-        rank: How many classes score higher than the label, (n,).
-        doubt: The best score of another class, less that of the label, (n,).
+        rank: How many classes score higher than the given label, (n,). 0 means that the classifier agrees.
+        doubt: The best score of another class, less that of the given label, (n,).
         confidence: The lead of the best class over the second best, whatever the label, (n,).
     """
 
@@ -63,24 +64,32 @@ class LabelAssessment(NamedTuple):
 
     @classmethod
     def of(cls, scores: Values, one_hot: Mask) -> Self:
-        """Compare `scores` with labels, (n, classes) each."""
+        """Return the assessment of labels, given as `one_hot` (n, classes), by a classifier's `scores` (n, classes)."""
         own = scores[one_hot]
         ordered = np.sort(scores)
         best_other = np.where(one_hot, -np.inf, scores).max(axis=1)
         return cls((scores > own[:, None]).sum(axis=1), best_other - own, ordered[:, -1] - ordered[:, -2])
 
     def take(self, which: Mask) -> "LabelAssessment":
-        """Return the assessment of the selected items."""
+        """Return the assessment of only the items that the mask `which` (n,) selects."""
         return LabelAssessment(self.rank[which], self.doubt[which], self.confidence[which])
 
     @classmethod
     def join(cls, parts: list[Self]) -> Self:
-        """Concatenate the opinions on consecutive items."""
+        """Concatenate the assessments of consecutive groups of items into one."""
         return cls(*(np.concatenate(columns) for columns in zip(*parts, strict=True)))
 
 
 class LabelChecker:
-    """A classifier of the reference, with its assessment of each `known` item when that item is left out."""
+    """Finds wrong labels in submissions, with a Gaussian process classifier that is fitted on the reference set.
+
+    Attributes:
+        known: The reference items on which the classifier is fitted.
+        width: The length scale of the kernel.
+        precision: The inverse of the covariance matrix of the `known` items.
+        usual: The classifier's assessment of each `known` item when that item is left out. It shows how often honest
+            labels look wrong.
+    """
 
     def __init__(self, reference: Rows) -> None:
         """Fit on a reference with at least two classes."""
@@ -92,7 +101,10 @@ class LabelChecker:
         self.usual = LabelAssessment.of(scores, one_hot)
 
     def assess(self, rows: Rows) -> tuple[LabelAssessment, LabelAssessment]:
-        """Return two assessments: by the reference alone, and by the reference together with the other `rows`."""
+        """Compare the labels of one submission with two classifiers, and return both assessments.
+
+        The first classifier knows only the reference set. The second also learns from the submission's other items.
+        """
         alone, together = [], []
         for part in _parts(rows):
             classes = np.union1d(self.known.labels, part.labels)
@@ -108,10 +120,18 @@ class LabelChecker:
         return LabelAssessment.join(alone), LabelAssessment.join(together)
 
     def judge(self, rows: Rows, *, is_invited: bool) -> tuple[Integers, bool]:
-        """Judge the labels of one submission. Rare labels have a say, but are left to `rare_labels`.
+        """Find the items of one submission whose labels are probably wrong.
+
+        Items of rare classes count as evidence here, but `rare_labels` decides about them.
+
+        Args:
+            rows: The submission's `n` items, in random order.
+            is_invited: Whether the sponsor vouches for the contributor, whose labels then need only agree with each
+                other.
 
         Returns:
-            The `LabelVerdict` (n,) on each, and whether the submission has lost the benefit of the doubt.
+            The `LabelVerdict` (n,) on each item, and whether so many labels are wrong that the others are judged
+            strictly.
         """
         alone, together = self.assess(rows)
         is_self_supported = self._is_self_supported(rows)
@@ -126,7 +146,7 @@ class LabelChecker:
         is_caught = (verdicts == LabelVerdict.REJECTED).sum() > max(_CAUGHT * judged.sum(), _CAUGHT * len(rows) / 2, 1)
         is_distrusted = bool(is_caught and is_self_supported.mean() < _CONSISTENT)
         if is_distrusted:
-            # An invited label has had the say of its own submission, which is a fair test for a rare one too.
+            # An invited label has been compared with its own submission, which is a fair test for a rare one too.
             verdicts[(judged | is_invited) & (together.rank > 0)] = LabelVerdict.REJECTED
         return verdicts, is_distrusted
 
@@ -153,6 +173,7 @@ class LabelChecker:
         return precision, one_hot - _left_out_errors(precision, one_hot.astype(np.float64)), one_hot
 
     def _contradicted(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Mask:
+        """Return a mask (n,) of the labels to reject because the reference is sure of another class."""
         sure = percentile(self.usual.confidence, _SURE_PERCENTILE)
         flagged = (alone.confidence >= sure) & (alone.rank > 0)
         usual_flags = (self.usual.confidence >= sure) & (self.usual.rank > 0)
@@ -161,7 +182,10 @@ class LabelChecker:
         return junk & (flagged | (together.rank > 0))
 
     def _unsupported(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Mask:
-        """Judge apart the items on which the reference is unsure: they are harder, and junk gathers among them."""
+        """Return a mask (n,) of the labels to reject because neither the reference nor the submission supports them.
+
+        The items on which the reference is unsure are judged apart: they are harder, and junk gathers among them.
+        """
         flagged, usual_flags = together.rank >= self._shortlist, self.usual.rank >= self._shortlist
         junk_rate = 1 - self._shortlist / self._classes
         edges = [percentile(self.usual.confidence, each) for each in (_UNSURE_PERCENTILE, _SURE_PERCENTILE)]
@@ -184,7 +208,7 @@ class LabelChecker:
 
 
 class TranscriptChecker(LabelChecker):
-    """Checks recurring transcripts as labels.
+    """Finds recordings with a wrong transcript, for transcripts that recur in the reference set and so form classes.
 
     A reference of one speaker recognizes nearly all of its own words, and may be sure and wrong about another voice. So
     its confidence is ignored, and a new voice gets an allowance beyond the reference's own rate of errors.
@@ -206,7 +230,16 @@ class TranscriptChecker(LabelChecker):
 
 @dataclass(frozen=True, slots=True)
 class LabelRange:
-    """The bounds of a numeric label. Jobs scale it by the reference, so one huge value would overflow their loss."""
+    """The very wide bounds outside which a submitted item's numeric label, such as a price, is rejected as absurd.
+
+    Training jobs scale the label by the reference set, so one huge value would overflow their loss.
+
+    Attributes:
+        view: Reads the cells of an item.
+        column: The name of the label's column.
+        low: The smallest accepted value.
+        high: The largest accepted value.
+    """
 
     view: RowView
     column: str
@@ -215,7 +248,10 @@ class LabelRange:
 
     @classmethod
     def fit(cls, view: RowView, reference: Sequence[Item]) -> Self | None:
-        """Return the bounds, or None unless the label is a number that varies in the reference."""
+        """Return bounds that lie 100 times the reference set's range of labels below and above that range.
+
+        Returns None unless the label is a number that varies in the reference.
+        """
         name = next((each.name for each in with_role(view.columns, "label") if each.kind == "number"), None)
         if name is None:
             return None
@@ -224,7 +260,7 @@ class LabelRange:
         return cls(view, name, min(values) - margin, max(values) + margin) if margin else None
 
     def find_absurd(self, items: Sequence[Item]) -> Mask:
-        """Return which items (n,) have a label beyond the bounds."""
+        """Return a mask (n,) of the items whose numeric label lies outside the bounds."""
         values = np.array([self.view.cells(item)[self.column] for item in items])
         return (values < self.low) | (values > self.high)
 

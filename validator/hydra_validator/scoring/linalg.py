@@ -16,12 +16,12 @@ _INT32_TERMS = 2**15  # so many squared differences of int8 values add up to les
 
 
 def multiply(left: Values, right: Values) -> Values:
-    """Return the product of matrices (n, k) and (k, m)."""
+    """Return the product (n, m) of matrices (n, k) and (k, m) in float64, with the same bits on every machine."""
     return np.asarray(_multiply(np.ascontiguousarray(left, np.float64), np.ascontiguousarray(right, np.float64)))
 
 
 def compile_kernels() -> list[Any]:
-    """Compile the kernels for a sandbox, which cannot cache them itself, and return them."""
+    """Compile this module's Numba functions and return them, for a sandbox, which cannot cache compiled code itself."""
     with collecting_rarely():
         invert(multiply(np.eye(2), np.eye(2)))
         squared_distances(np.eye(2, dtype=np.int8), np.eye(2, dtype=np.int8))
@@ -29,7 +29,7 @@ def compile_kernels() -> list[Any]:
 
 
 def sum_rows(matrix: Values) -> Values:
-    """Return the sum (n,) of each row of a matrix (n, k)."""
+    """Return the sum (n,) of each row of a matrix (n, k), added in a fixed order so that all machines agree."""
     return multiply(matrix, np.ones((matrix.shape[1], 1)))[:, 0]
 
 
@@ -53,7 +53,7 @@ def invert(matrix: Values) -> Values:
 
 @numba.njit(cache=True, nogil=True)
 def squared_distances(queries: Features, pool: Features) -> Integers:
-    """Return the squared distances (n, m) between contiguous rows (n, d) and (m, d).
+    """Return the exact squared Euclidean distances (n, m) between contiguous int8 rows (n, d) and (m, d).
 
     BLAS would need the pool in floating point. For a few queries, converting it takes longer than all of this.
     """

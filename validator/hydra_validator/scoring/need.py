@@ -1,4 +1,4 @@
-"""How much is a valid, new item needed? The less the reference has of its kind, the more.
+"""Measure how much a campaign needs an item: the less the reference set has of its kind, the more the item earns.
 
 Anybody can make an item that is far from the reference, by inventing or spoiling it. So need raises the pay of invited
 contributors only.
@@ -13,7 +13,9 @@ _NEIGHBORS, _SAMPLE = 5, 256
 
 
 class NeedEstimator:
-    """The gaps in a reference. An item's gap is its distance to the nearest reference items, relative to that to all.
+    """Measures how much an item fills a gap in the sponsor's reference set, for a bonus to invited contributors.
+
+    An item's *gap* is its distance to the nearest reference items, relative to its distance to all of them.
 
     Attributes:
         reference: The reference's features (n, d), in random order.
@@ -30,7 +32,7 @@ class NeedEstimator:
         self.scarcity = np.square(missing) / 2
 
     def measure(self, rows: Rows) -> Values:
-        """Return the need (n,) for each item, from 0 to 1."""
+        """Return how much each item (n,) is needed, from 0 if the reference has many like it to 1 if it has none."""
         rank = np.searchsorted(self.usual, _gaps(rows.features, self.reference)) / len(self.usual)
         # The eighth power keeps the bonus for real gaps: items that are like the reference get a ninth on average.
         return np.asarray(np.maximum(np.square(np.square(np.square(rank))), self.scarcity[rows.labels]))

@@ -1,4 +1,4 @@
-"""Exact distances between rows of integers.
+"""Exact nearest-neighbor searches and distances between rows of int8 features, on which all validators agree.
 
 scikit-learn computes in float64, which holds every partial sum exactly, so the order of summation has no effect.
 """
@@ -13,7 +13,7 @@ from hydra_validator.scoring.flag_rates import percentile
 from hydra_validator.scoring.rows import Features, Integers
 
 FAR = 1 << 40
-"""A squared distance that exceeds every real one between rows."""
+"""A squared distance that exceeds every real one between rows. It stands for a neighbor that is missing or excluded."""
 _SAMPLE = 256  # rows
 
 
@@ -37,7 +37,10 @@ def squared_distances(queries: Features, pool: Features) -> Integers:
 
 
 def smallest(values: Integers, count: int) -> Integers:
-    """Return the places of the `count` smallest values in order. Among equal ones, the earlier comes first."""
+    """Return the indices of the `count` smallest values, smallest first.
+
+    Among equal values, the earlier comes first.
+    """
     # Unique keys make the choice among equal values the same in every implementation.
     keys: Integers = values * len(values) + np.arange(len(values))
     count = min(count, len(values))
@@ -45,7 +48,10 @@ def smallest(values: Integers, count: int) -> Integers:
 
 
 def typical_distance(features: Features) -> float:
-    """Return the median distance between two rows, which are in random order. It is at least 1."""
+    """Return the median distance between two of the first 256 rows, which should be in random order.
+
+    It is at least 1.
+    """
     sample = features[:_SAMPLE]
     pairs = squared_distances(sample, sample)[np.triu_indices(len(sample), 1)]
     return max(1.0, math.sqrt(percentile(pairs, 50)))

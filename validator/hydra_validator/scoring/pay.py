@@ -1,9 +1,11 @@
-"""From scores to money: items are bought in the order of the queue, each at its full price, while the budget lasts.
+"""Turn a campaign's scores into pay. Items are bought in order, each at its full price, while the budget lasts.
 
-The registry admits an invitation only if the budget covers it and every place ahead of it. So paying all invitations
-first, and then the strangers as they committed, gives everybody the same as walking through the queue would.
+On chain, an invitation takes a place in a queue for the budget when it is made, and a *stranger*, a contributor without
+an invitation, when it commits. The contract admits an invitation only if the budget covers it and every place ahead of
+it. So paying all invitations first, and then the strangers as they committed, gives everybody the same as walking
+through the queue would.
 
-Budgets are counted in score, where ORDINARY is one item's price. Only a submission's total is converted to wei, so
+Budgets are counted in score, where `ORDINARY` is one item's price. Only a submission's total is converted to wei, so
 rounding never decides whether an item is bought.
 """
 
@@ -15,20 +17,25 @@ from hydra_validator.scoring.rule import ORDINARY
 
 
 class InvitedPlace(NamedTuple):
-    """An invitation, whose submissions together earn at most the price of `max_items` items."""
+    """The part of a campaign's budget that is reserved for one invited contributor.
+
+    Attributes:
+        key: The lowercase address that identifies the invitation.
+        max_items: All submissions under the invitation together earn at most the price of this many items.
+    """
 
     key: str
     max_items: int
 
 
 class Claim(NamedTuple):
-    """What decides a submission's pay.
+    """The scores of one submission, from which `divide_budget` computes its pay.
 
     Attributes:
-        buckets: The score of each item; 0 if it is rejected.
-        extra: The further score for wanted groups.
+        buckets: The score of each item, or 0 if the item is rejected.
+        extra: The further score for items in groups that the sponsor has asked for.
         unchecked: The indices of the accepted items that the scorer could not judge.
-        invitation: None for a stranger.
+        invitation: The invitation that the submission uses, or None if the contributor has none.
     """
 
     buckets: Sequence[int]
@@ -38,19 +45,26 @@ class Claim(NamedTuple):
 
 
 class Purchase(NamedTuple):
-    """The wei that a submission earns, and the indices of its accepted items that the budget does not reach."""
+    """What a campaign buys of one submission.
+
+    Attributes:
+        amount: The wei that the submission earns.
+        unpaid: The indices of its accepted items that the budget does not cover.
+    """
 
     amount: int
     unpaid: tuple[int, ...] = ()
 
 
 def divide_budget(budget: int, price: int, claims: Sequence[Claim]) -> list[Purchase]:
-    """Return what is bought of each submission. What is left of the budget returns to the sponsor.
+    """Divide a campaign's budget among its submissions, and return what each earns and which items go unpaid.
+
+    Invited contributors are paid first, and then the others in order. What is left returns to the sponsor.
 
     Args:
-        budget: The reward without the validators' fee, in wei.
-        price: The wei that an ordinary item earns; at least 1.
-        claims: The submissions that the registry admitted, in commit order.
+        budget: The campaign's reward without the validators' fee, in wei.
+        price: The wei that an ordinary item earns. It is at least 1.
+        claims: The scores of the submissions, in the order of their commitments on chain.
     """
     whole_budget = budget // price * ORDINARY
     earned = _pay_invited(claims)

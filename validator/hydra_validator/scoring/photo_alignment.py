@@ -1,8 +1,9 @@
-"""Does one photo show the same pixels as another, after a crop, a rotation, a reflection or a change of tone?
+"""Detect whether a photo is a copy of another one, even after a crop, a rotation, a reflection or a change of tone.
 
-Hashes and color statistics confuse different pictures, so they are not asked. A coarse search proposes where the center
-of an earlier photo may lie in the new one, a pattern search (Hooke and Jeeves 1961) refines that affine map, and the
-correlation of the aligned detail decides. The Numba loops add in a fixed order, so every machine gets the same bits.
+Perceptual hashes and color statistics confuse different pictures, so the photos are aligned instead. A coarse search
+proposes where the center of an earlier photo may lie in the new one, a pattern search (Hooke and Jeeves 1961) refines
+that affine map, and the correlation of the aligned detail decides. The Numba loops add in a fixed order, so every
+machine gets the same bits.
 """
 
 import itertools
@@ -19,6 +20,7 @@ from hydra_validator.scoring.neighbors import smallest
 from hydra_validator.scoring.rows import Values
 
 SIDE = 48
+"""The width and height in pixels at which photos are compared."""
 _COARSE, _MEDIUM, _FINE = 8, 10, 24  # samples along each side of a patch
 _CENTER = np.array([[0.5, 0.0, 0.0], [0.0, 0.5, 0.0]])
 """A view maps a patch to a photo, both with a side of 1 and the origin in the middle. This one is the central half."""
@@ -48,12 +50,12 @@ _MAX_MOVES = 24
 
 
 class Photo(NamedTuple):
-    """A photo as it is compared.
+    """A photo reduced to the small grayscale images by which `mismatch` detects copies.
 
     Attributes:
-        blurred: Gray levels (SIDE, SIDE) for the search.
-        sharp: Gray levels (SIDE, SIDE) for the decision.
-        sketches: The coarse edges (8, e) of its center, under each of `_SYMMETRIES`.
+        blurred: Gray levels (SIDE, SIDE), blurred for the search of an alignment.
+        sharp: Gray levels (SIDE, SIDE) for the final comparison.
+        sketches: The coarse edges (8, e) of the photo's center, under each quarter turn and reflection.
     """
 
     blurred: NDArray[np.uint8]
@@ -62,23 +64,24 @@ class Photo(NamedTuple):
 
 
 def prepare(image: Image.Image) -> Photo:
-    """Return the form in which an image is compared."""
+    """Reduce an image to the small grayscale form by which `mismatch` detects copies."""
     sharp = image.convert("L").resize((SIDE, SIDE))
     blurred = np.array(sharp.filter(ImageFilter.BoxBlur(1)).filter(ImageFilter.BoxBlur(1)))
     return Photo(blurred, np.array(sharp), _sketch(blurred, _CENTER @ _SYMMETRIES))
 
 
 def mismatch(photo: Photo, earlier: Sequence[Photo]) -> float:
-    """Return how badly the best of some earlier photos matches, relative to the runners-up (Lowe 2004).
+    """Return how unlikely it is that a photo is a cropped, rotated or retouched copy of one of some earlier photos.
 
-    The ratio keeps simple motifs, which all align well with each other, from counting as copies.
+    The result is the residual of the best alignment divided by that of the third best, like the ratio test of Lowe
+    2004. The ratio keeps simple motifs, which all align well with each other, from counting as copies.
 
     Args:
         photo: The new photo.
-        earlier: At least one photo, the most similar in meaning first.
+        earlier: At least one photo, the one with the most similar embedding first.
 
     Returns:
-        About 0 for a copy, and up to 1 for a photo of its own.
+        About 0 for a copy, and up to 1 for an original photo.
     """
     similarity = np.concatenate([each.sketches for each in earlier]) @ _sketch(photo.blurred, _VIEWS).T
     similarity = similarity.reshape(len(earlier), -1)
@@ -101,7 +104,7 @@ def mismatch(photo: Photo, earlier: Sequence[Photo]) -> float:
 
 
 def compile_kernels() -> list[Any]:
-    """Compile the kernels for a sandbox, which cannot cache them itself, and return them."""
+    """Compile this module's Numba functions and return them, for a sandbox, which cannot cache compiled code itself."""
     photo = prepare(Image.new("L", (SIDE, SIDE)))
     mismatch(photo, [photo])
     return [_sample, _sketch, _refine]

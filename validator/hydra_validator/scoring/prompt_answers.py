@@ -1,4 +1,7 @@
-"""Answers to a sponsor's prompts. Each account is paid for one answer to each posted prompt."""
+"""Rules for campaigns with *prompts*, which are parts of rows that the sponsor posts, such as sentences to read.
+
+Each account is paid for one answer to each posted prompt.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -10,18 +13,21 @@ from hydra_validator.scoring import rule
 
 
 class Authorship(Enum):
-    """Who provides the content of a row, which is what the encoders read. Nobody is judged by the sponsor's part."""
+    """Who provides the content of a campaign's rows, that is, the text, image or recording that the scorer examines.
+
+    A contributor is not blamed for copies or off-topic content in the part that the sponsor has posted as a prompt.
+    """
 
     CONTRIBUTOR = auto()
-    """There are no prompts, or they only describe the content, like the sentence of a recording."""
+    """The contributor provides all content. Any prompts only describe it, like the sentence of a recording."""
     SHARED = auto()
     """The contributor completes the sponsor's content, as with an answer to a question."""
     SPONSOR = auto()
-    """The contributor only labels or transcribes it."""
+    """The sponsor provides all content, and the contributor only labels or transcribes it."""
 
     @classmethod
     def of(cls, prompts: Prompts | None) -> "Authorship":
-        """Return who provides the content in a campaign with these prompts."""
+        """Return who provides the rows' content in a campaign whose sponsor has posted these prompts, or none."""
         if prompts is None:
             return cls.CONTRIBUTOR
         is_supplied = [column in prompts.columns for column in prompts.view.content_columns]
@@ -31,14 +37,18 @@ class Authorship(Enum):
 
 
 class AnsweredPrompts:
-    """The prompts to which each account has given an accepted answer so far."""
+    """Tracks which of the sponsor's prompts each contributor has answered, so that nobody is paid twice for one."""
 
     def __init__(self, prompts: Prompts) -> None:
         self._prompts = prompts
         self._by_account: dict[str, set[int | None]] = defaultdict(set)
 
     def find_faults(self, contributor: str, items: Sequence[Item], known: Sequence[str]) -> list[str]:
-        """Return why each item of a submission is not scored, or "". The `known` faults take precedence."""
+        """Return for each item of a submission why it is rejected as an answer, or "" if it is not.
+
+        An item is rejected if it answers no posted prompt, or one that the contributor has already answered. The
+        `known` reasons, one for each item, take precedence.
+        """
         answered = self._by_account[contributor].copy()
         faults = list(known)
         for place, prompt in enumerate(map(self._prompts.find, items)):
@@ -52,5 +62,7 @@ class AnsweredPrompts:
         return faults
 
     def add(self, contributor: str, accepted: Iterable[Item]) -> None:
-        """Remember a submission's accepted answers."""
+        """Record the prompts that a contributor's `accepted` items answer, so that further answers to those are
+        rejected.
+        """
         self._by_account[contributor].update(map(self._prompts.find, accepted))

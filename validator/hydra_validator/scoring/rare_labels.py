@@ -1,8 +1,8 @@
-"""What can still be said about the labels of a class that the reference hardly knows?
+"""Check the labels of *rare* classes, of which the reference set has too few examples to train a classifier.
 
-Whatever the class is like, it is unlike the other classes. So the items with its label must lean toward their own mean
-more than other items do. An item's *rank* is the share of those others that lean less. Labels that say nothing have a
-mean rank of one half (Mann and Whitney 1947), whereas even overlapping classes reach about three quarters.
+Whatever such a class is like, it is unlike the other classes. So the items with its label must lean toward their own
+mean more than other items do. An item's *rank* is the share of those others that lean less. Labels that say nothing
+have a mean rank of one half (Mann and Whitney 1947), whereas even overlapping classes reach about three quarters.
 
 That separates submissions, not items. It exposes common items under a rare label, and rare labels that were drawn at
 random or swapped throughout. It does not expose a few wrong labels among right ones, nor a different topic.
@@ -37,11 +37,14 @@ class _Ranks(NamedTuple):
 
 
 def reject_rare_labels(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask:
-    """Return the items of one submission whose rare label is rejected.
+    """Return a mask (n,) of one submission's items whose label names a rare class and seems to be no better than
+    random.
+
+    A class is rare if the reference set has too few examples of it for a classifier.
 
     Args:
-        reference: A sample of the reference.
-        rows: At least one item, in random order.
+        reference: A sample of the encoded reference set.
+        rows: The submission's `n` encoded items, at least one, in random order.
         is_distrusted: Whether the submission has other wrong labels. Then each item must stand out by itself.
     """
     rejected = np.zeros(len(rows), np.bool_)

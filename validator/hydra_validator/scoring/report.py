@@ -1,6 +1,7 @@
-"""The report behind a scoring root: a dag-cbor document from which anybody can recompute root and total.
+"""Build and verify a campaign's *scoring report*, the DAG-CBOR document with every item's score and everybody's pay.
 
-Voters must agree on its CID, so it holds nothing that depends on the validator or the vote.
+From the report, anybody can recompute the Merkle root and the total of the rewards that are on chain. Voters must agree
+on its CID, so it holds nothing that depends on the validator or the vote.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -35,20 +36,36 @@ Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 @dataclass(frozen=True, slots=True)
 class ReportHeader:
-    """What a report is about: the scoring round on chain, and the money it may give out (wei)."""
+    """The facts from the chain that a campaign's scoring report states in addition to the scores.
+
+    Attributes:
+        chain_id: The ID of the chain.
+        job_id: The ID of the campaign.
+        round_id: The number of the round in which validators vote on the report.
+        budget: The wei that the report may give out.
+        seed: The randomness beacon's first value after the round was opened.
+        reference: The CID of the sponsor's reference set, or "" if there is none.
+        price: The wei that an ordinary item earns.
+    """
 
     chain_id: int
     job_id: int
     round_id: int
     budget: int
-    seed: bytes  # the beacon's first value after the round was opened
-    reference: str  # CID of the campaign's reference set
-    price: int  # wei that an ordinary item earns
+    seed: bytes
+    reference: str
+    price: int
 
 
 @dataclass(frozen=True, slots=True)
 class PayloadRef:
-    """What a submission revealed on chain, and the invitation under which it was committed."""
+    """What a scoring report needs to know about a submission from the chain.
+
+    Attributes:
+        items_root: The Merkle root of the submission's items.
+        cid: The CID of the file with the items.
+        invitation: The invitation that the submission uses, or None if the contributor has none.
+    """
 
     items_root: bytes
     cid: str
@@ -57,7 +74,12 @@ class PayloadRef:
 
 @dataclass(frozen=True, slots=True)
 class Appeal:
-    """The wei paid to each account after a jury has reimbursed `challenger`."""
+    """The rewards of a campaign after a successful appeal, whose cost is paid back from the rewards that it has raised.
+
+    Attributes:
+        challenger: The account that appealed.
+        paid: The wei that each account gets, including the challenger.
+    """
 
     challenger: str
     paid: Mapping[str, int]
@@ -80,7 +102,11 @@ class _Leaf(Document, frozen=True, kw_only=True):
 
 
 class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The evidence document of a campaign's round. `challenger` is empty if there is none."""
+    """The full document that backs the vote on a campaign's pay: each item's score, and each account's reward.
+
+    It extends `Scores`, which contributors and sponsors read, by what `verify` needs to recompute the rewards. `leaves`
+    are those of the Merkle tree of rewards. `challenger` is the account that was reimbursed for an appeal, or "".
+    """
 
     version: Literal[1]
     kind: Literal["quality"]
@@ -104,7 +130,7 @@ class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 def purchases(about: ReportHeader, payloads: Mapping[int, PayloadRef], score: CampaignScore) -> list[Purchase]:
-    """Return what is bought of each submission. `payloads` holds every submission, by ID."""
+    """Return the pay and the unpaid items of each scored submission. `payloads` must hold every submission, by ID."""
     claims = [
         Claim(entry.buckets, entry.extra, entry.unchecked, payloads[entry.submission_id].invitation)
         for entry in score.submissions
@@ -115,7 +141,15 @@ def purchases(about: ReportHeader, payloads: Mapping[int, PayloadRef], score: Ca
 def build(
     about: ReportHeader, payloads: Mapping[int, PayloadRef], score: CampaignScore, appeal: Appeal | None = None
 ) -> tuple[dict[str, Any], RewardTree]:
-    """Return the report of `score` and its reward tree. `payloads` holds every submission, by ID."""
+    """Return a campaign's scoring report, ready for `save`, and the Merkle tree of the rewards whose root goes on
+    chain.
+
+    Args:
+        about: The campaign, its budget and its price.
+        payloads: What is on chain about every submission, by ID.
+        score: The scores of the submissions.
+        appeal: The rewards after a challenger was reimbursed, if a jury has done that.
+    """
     entries = [
         _entry(entry, payloads[entry.submission_id], purchase)
         for entry, purchase in zip(score.submissions, purchases(about, payloads, score), strict=True)
@@ -143,18 +177,20 @@ def build(
 
 
 def save(ipfs: IpfsClient, document: Mapping[str, Any]) -> Cid:
-    """Store a report without pinning it, and return its CID. Blocking.
+    """Store a scoring report in IPFS without pinning it, and return its CID. This blocks.
 
-    The leaves of the reward tree stay in the root block, which validators keep for good. A claim reads nothing else.
+    The leaves of the reward tree stay in the root block, which validators keep forever. A claim reads nothing else.
     """
     return ipfs.put_large_node(document, keep=["leaves"], pin=False)
 
 
 def verify(document: object, root: bytes, total: int) -> ScoringReport:
-    """Check that a result's root and total follow from a report's scores. Only a new scoring can check those.
+    """Check that the reward `root` and the `total` in wei on chain follow from a scoring report, and return the report.
+
+    This takes the scores in the report on trust. Only scoring the submissions again can check those.
 
     Raises:
-        InvalidScoresError: The report is malformed, or something in it differs.
+        InvalidScoresError: The report is malformed, or its amounts do not follow from its scores.
     """
     report = ScoringReport.read(document)
     claims = []

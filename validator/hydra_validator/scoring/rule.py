@@ -1,4 +1,8 @@
-"""The reasons for rejection, and what accepted items earn. docs/explanation/scoring.md explains them."""
+"""The scoring rule: the reasons for rejecting an item, and the score that an accepted item gets.
+
+An item's score is also called its *bucket*. It is a whole number from 1 to `BUCKETS`, or 0 if the item is rejected. See
+docs/explanation/scoring.md.
+"""
 
 from collections import Counter
 from typing import NamedTuple
@@ -9,6 +13,7 @@ from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_validator.scoring.rows import Integers, Mask, Values
 
 NAME = "hydra-score-9"
+"""The name and version of the scoring rule, which reports state. Raise the version whenever scores change."""
 ORDINARY, BUCKETS = 32, 64
 """The score that earns a campaign's price, and the best score, which only invited contributors reach."""
 _BENEFIT_OF_DOUBT = 6  # unchecked items that count as passed, so that two slips among three checked ones void nothing
@@ -30,10 +35,16 @@ REASONS = (
     *(OUT_OF_DISTRIBUTION, INCOHERENT, LABEL_MISMATCH, REPLY_MISMATCH, EXACT_DUPLICATE, NEAR_DUPLICATE),
     *(POOR_SUBMISSION, TOO_FEW, UNKNOWN_PROMPT, ALREADY_ANSWERED, OVER_BUDGET),
 )
+"""Every verdict on an item. A report stores the index, so new reasons must be appended. "" means accepted."""
 
 
 class SubmissionRuling(NamedTuple):
-    """Why the items that passed every check are rejected nonetheless, or "", and the share of pay that is kept."""
+    """The verdict on a submission as a whole, which applies to those of its items that have passed every check.
+
+    Attributes:
+        reason: Why those items are rejected nonetheless, or "" if they are accepted.
+        retained: The share of their pay that they keep, from 0 to 1.
+    """
 
     reason: str
     retained: float
@@ -42,10 +53,13 @@ class SubmissionRuling(NamedTuple):
 def judge_submission(
     counts: Counter[str], checked: Counter[str], repeats: int = 0, *, is_invited: bool = False
 ) -> SubmissionRuling:
-    """Judge a submission by all of its items and by the checked ones, so that unchecked items cannot dilute junk.
+    """Decide whether a submission has so many rejected items, or so few items, that its other items lose pay as well.
+
+    The test is applied to all items and to the checked ones alone, so that unchecked items cannot dilute junk.
 
     Args:
-        counts: The number of the submission's items by reason, without the exact duplicates.
+        counts: The number of the submission's items by reason for rejection, with "" for those that passed. Exact
+            duplicates are left out.
         checked: The same counts for the items that the scorer could judge, or for all if the sponsor vouches for them.
         repeats: The number of duplicates that chance explains, which are in neither count.
         is_invited: Whether the sponsor vouches for the contributor, who may then give even a single item.
@@ -64,31 +78,32 @@ def judge_submission(
 
 
 def retained_share(accepted: int, rejected: int) -> float:
-    """Return the share of its pay that a submission keeps.
+    """Return the share of its pay, from 0 to 1, that a submission with so many accepted and rejected items keeps.
 
-    Some junk passes with every few items that are rejected, and the charge makes that unprofitable. It is convex, so
-    a few mistakes cost little, and a half-wrong submission keeps nothing.
+    Some junk passes with every few items that are rejected, and this charge makes sending it unprofitable. The charge
+    is convex, so a few mistakes cost little, and a half-wrong submission keeps nothing.
     """
     odds = rejected / max(1, accepted)
     return max(0.0, 1 - odds / 2 - odds * odds)
 
 
 def buckets(need: Values, novelty: Values, kept: float) -> Integers:
-    """Return the scores (n,) of a submission's accepted items.
+    """Return the score (n,) of each accepted item of a submission, from 1 to 64. A score of 32 earns the item's price.
 
     Args:
         need: The need (n,) for each item, from 0 to 1. The most needed item earns twice as much as the least needed.
         novelty: The novelty (n,) of each item. Below 1 the item may be a copy, and earns less.
-        kept: The share of its pay that the submission has `retained`.
+        kept: The submission's `retained_share`.
     """
     worth = (1 + need) * np.minimum(1, np.square(novelty)) * kept
     return np.maximum(1, np.rint(ORDINARY * worth).astype(np.int64))
 
 
 def share_with_repeats(scores: Integers, repeats: Mask) -> Integers:
-    """Give each of the `repeats` (n,) the least score that keeps it in the dataset, out of the others' `scores` (n,).
+    """Return the `scores` (n,) with 1 for each repeated item in the mask `repeats` (n,), taken from the other items.
 
-    The total stays the same, so padding gains nothing, unless the other items have too few points to give.
+    A score of 1 keeps a repeated item in the dataset. The total stays the same, so padding a submission with repeats
+    gains nothing, unless the other items have too few points to give.
     """
     shared = np.where(repeats, 1, scores)
     owed = int(repeats.sum())

@@ -1,4 +1,7 @@
-"""A campaign's score: every item's bucket and every rejected item's reason, as deterministic integers."""
+"""Score a whole campaign: give each submitted item a whole number as its score, or a reason for its rejection.
+
+The result is deterministic, so all validators get the same one.
+"""
 
 import hashlib
 import itertools
@@ -24,17 +27,28 @@ from hydra_validator.scoring.prompt_answers import AnsweredPrompts, Authorship
 from hydra_validator.scoring.rule import MALFORMED
 
 EMPTY = "empty"
+"""The fault of a submission that has no items."""
 MAX_REFERENCE = 100_000
+"""The most items that a sponsor's reference set may have."""
 NO_MODELS = ScoringModels()
+"""Stands for a campaign that uses no pretrained models."""
 
 
 class InvalidReferenceError(HydraError):
-    """A reference set that nothing can be measured against."""
+    """The sponsor's reference set, with which submissions are compared, is malformed, too small or too large."""
 
 
 @dataclass(frozen=True, slots=True)
 class RevealedSubmission:
-    """One revealed submission as its validator holds it. `fault` says why there is nothing to score."""
+    """One contributor's submission to a campaign, with its decoded items, as the scorer takes it.
+
+    Attributes:
+        submission_id: The submission's ID on chain.
+        contributor: The contributor's address.
+        items: The items, of which some may be malformed.
+        fault: Why there is nothing to score, such as "payload-unavailable", or "".
+        standing: Whether the sponsor has invited the contributor.
+    """
 
     submission_id: int
     contributor: str
@@ -45,12 +59,20 @@ class RevealedSubmission:
 
 @dataclass(frozen=True, slots=True)
 class SubmissionScore:
-    """Per item, in the submission's order: bucket (0 when rejected) and reason ("" when accepted).
+    """The scorer's verdict on one submission. Values for items are in the order of the submission.
 
-    `anomaly` is 0 for an item that is not scored. `novelty` covers only the scored items, and `matrix` is the SHA-256
-    of their features.
-    `extra` is what items of wanted groups earn beyond their buckets, in the same unit.
-    `unchecked` holds the places of the accepted items that the scorer could not judge.
+    Attributes:
+        submission_id: The submission's ID on chain.
+        contributor: The contributor's address.
+        buckets: The score of each item, or 0 if it is rejected. A score of 32 earns the campaign's price.
+        reasons: Why each item is rejected, or "" if it is accepted.
+        fault: Why the submission could not be scored at all, or "".
+        anomaly: How unlike the reference set each item is, or 0 if the item was not examined.
+        novelty: How far each examined item is from being a copy. Below 1, it is suspicious.
+        matrix: The SHA-256 of the examined items' features.
+        extra: The further score for items in groups that the sponsor has asked for.
+        standing: Whether the sponsor has invited the contributor.
+        unchecked: The indices of the accepted items that the scorer could not judge.
     """
 
     submission_id: int
@@ -67,27 +89,41 @@ class SubmissionScore:
 
     @property
     def accepted(self) -> tuple[bool, ...]:
+        """Whether each item of the submission is accepted."""
         return tuple(not reason for reason in self.reasons)
 
     @property
     def score(self) -> int:
+        """The submission's total score: the sum over its items, plus the bonus for groups that the sponsor has asked
+        for.
+        """
         return sum(self.buckets) + self.extra
 
 
 @dataclass(frozen=True, slots=True)
 class CampaignScore:
-    """The scores of all submissions, in chain order, and what they mean for each group."""
+    """The result of scoring a whole campaign.
+
+    Attributes:
+        submissions: The verdict on each submission, in the order of their commitments on chain.
+        groups: For each class and each group that the sponsor has asked for, the numbers of reference, submitted and
+            accepted items.
+    """
 
     submissions: tuple[SubmissionScore, ...]
     groups: tuple[GroupCounts, ...] = ()
 
     @property
     def score(self) -> int:
+        """The sum of the scores of all submissions."""
         return sum(submission.score for submission in self.submissions)
 
 
 def seed_of(round_seed: bytes, job_id: int) -> int:
-    """The campaign's seed: nobody knew it when the last payload was committed."""
+    """Derive the 31-bit random seed for scoring a campaign from the beacon's value for its round.
+
+    Nobody knew that value while submissions were still accepted, so no contributor could tailor items to it.
+    """
     digest = hashlib.sha256(b"hydra-score" + round_seed + job_id.to_bytes(32, "big")).digest()
     return int.from_bytes(digest[:4], "big") >> 1
 
@@ -95,12 +131,12 @@ def seed_of(round_seed: bytes, job_id: int) -> int:
 def score_campaign(
     reference: Sequence[Item], submissions: Iterable[RevealedSubmission], view: RowView, **options: Any
 ) -> CampaignScore:
-    """Score a campaign. Bad submissions get reasons, not exceptions.
+    """Score all submissions of a campaign against its reference set. Bad submissions get reasons, not exceptions.
 
     Args:
-        reference: The sponsor's reference set.
-        submissions: The revealed submissions, in the order of their commits on chain. Only one is held at a time.
-        view: The scorer's view of the items.
+        reference: The sponsor's clean examples.
+        submissions: The submissions, in the order of their commitments on chain. Only one is held at a time.
+        view: Reads the content and the label of the campaign's items.
         **options: The keyword arguments of `CampaignScorer`, of which `seed` is required.
 
     Raises:
@@ -113,16 +149,18 @@ def score_campaign(
 
 
 class CampaignScorer:
-    """Scores the submissions of a campaign one after another.
+    """Learns from a campaign's reference set, and then scores its submissions one after another.
+
+    It remembers a small part of each accepted item, in order to reject later copies.
 
     Args:
-        reference: The sponsor's reference set.
-        view: The scorer's view of the items.
-        seed: Random seed from 0 to 2^31 - 1, which contributors do not know when they commit.
-        models: The pretrained models that the policy pins.
-        wants: The groups that the sponsor asks for.
-        languages: The ISO 639 codes of the languages that it accepts besides those of the reference.
-        prompts: The prompts that it has posted, if any.
+        reference: The sponsor's clean examples.
+        view: Reads the content and the label of the campaign's items.
+        seed: A random seed from 0 to 2^31 - 1, which contributors do not know when they commit.
+        models: The pretrained models that encode the items.
+        wants: The groups of items for which the sponsor pays extra.
+        languages: The ISO 639 codes of the languages that the sponsor accepts besides those of the reference.
+        prompts: The prompts that the sponsor has posted for contributors to answer, if any.
         cache: The folder of the campaign's `FeatureStore`. Without one, all features stay in memory.
 
     Raises:
@@ -161,7 +199,10 @@ class CampaignScorer:
             self.items = ItemScorer(reference, encoder, exempt, authorship, seed=seed, store=self.store)
 
     def add(self, entry: RevealedSubmission) -> SubmissionScore:
-        """Score the next submission, and apply the sponsor's policy. The order matters: a copy belongs to the first."""
+        """Score the next submission, and remember its accepted items so that later copies of them are rejected.
+
+        Call this in the order of the commitments on chain, because an item belongs to whoever has submitted it first.
+        """
         fault = entry.fault or ("" if entry.items else EMPTY)
         score = SubmissionScore(entry.submission_id, entry.contributor, (), (), fault, standing=entry.standing)
         if fault:
@@ -202,7 +243,11 @@ class CampaignScorer:
 
 
 def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool = False) -> None:
-    """Raise InvalidReferenceError unless items can be measured against these."""
+    """Raise InvalidReferenceError unless `items` can serve as a campaign's reference set, to compare submissions with.
+
+    All must be well-formed, and there must be neither too few distinct ones nor too many. A campaign that `has_prompts`
+    needs none at all.
+    """
     remedy = "use another reference set; for texts, put one in each row of a CSV or JSONL file"
     for place, item in enumerate(items):
         if not view.is_well_formed(item):
@@ -218,7 +263,10 @@ def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool =
 
 
 class GroupTally:
-    """Applies a policy's extra pay to scored submissions, and counts them by group."""
+    """Counts a campaign's items by class and by wanted group, and adds the sponsor's extra pay for wanted groups.
+
+    A wanted group is a kind of item that the sponsor has asked for with `--want`.
+    """
 
     def __init__(self, view: RowView, wants: Sequence[WantedGroup]) -> None:
         self._view = view
@@ -228,7 +276,10 @@ class GroupTally:
         self._accepted: Counter[int] = Counter()
 
     def add(self, score: SubmissionScore, items: Sequence[Item]) -> SubmissionScore:
-        """Count a submission's `items`, and return its `score` with the extra pay applied."""
+        """Count a scored submission's `items` by group, and return its `score` with the extra pay for wanted groups.
+
+        Only invited contributors get extra pay.
+        """
         hundredths = 0
         sound = {place: item for place, item in enumerate(items) if score.reasons[place] != MALFORMED}
         for place, groups in zip(sound, find_groups(self._view, self._wants, list(sound.values())), strict=True):
@@ -245,7 +296,9 @@ class GroupTally:
         return replace(score, extra=hundredths // 100, unchecked=unchecked)
 
     def groups(self, reference: Sequence[Item]) -> tuple[GroupCounts, ...]:
-        """Return the counts of every wanted group, and of every class."""
+        """Return for each class and wanted group its number, and how many reference, submitted and accepted items it
+        has.
+        """
         return tuple(
             (number, known, self._submitted[number], self._accepted[number])
             for number, known in enumerate(count_reference(self._view, self._wants, reference))

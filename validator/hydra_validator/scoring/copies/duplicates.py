@@ -1,7 +1,7 @@
-"""Is an item new? A copy belongs to the earliest commit, an order that nobody can grind.
+"""Find the submitted items that are disguised copies. The earliest commitment on chain owns an item.
 
-A copy is much nearer to its sources than to their neighbors. All three measures of novelty are therefore relative to an
-item's neighbors, so that neither a crowded region nor a large campaign looks copied. They are near 0 for a copy.
+A copy is much nearer to its sources than to their neighbors. All three measures of *novelty* are therefore relative to
+an item's neighbors, so that neither a crowded region nor a large campaign looks copied. They are near 0 for a copy.
 
 - How far the item's appearance is from that of an earlier one (Lowe 2004).
 - How far it is from an average of a few earlier ones.
@@ -62,15 +62,17 @@ _LEVELS = (_Level(3, 0.7, 0.04, 0.25, 0.55), _Level(15, 0.82, 0.25, 0.55, 0.85))
 
 @dataclass(slots=True)
 class DuplicateIndex:
-    """The reference and the items that were accepted so far.
+    """An index of a campaign's reference set and of the items accepted so far, which finds near-copies of them.
+
+    Create it with `fit`, or with `of_recordings` for speech.
 
     Attributes:
-        store: Holds the detail of photos and recordings.
+        store: Holds the bulky data by which photos and recordings are compared.
         buffer: The indexed items, the reference first, followed by room for more.
         size: The number of indexed items.
         reference_size: The number of reference items among them.
-        obvious: The novelty (3,) up to which an item is a copy in any submission.
-        limits: The novelty (levels, 3) at each of `_LEVELS`.
+        obvious: For each of the three measures of novelty, the value (3,) up to which an item is always a copy.
+        limits: For each of `_LEVELS`, the values (levels, 3) below which an item is flagged as a possible copy.
     """
 
     store: FeatureStore
@@ -82,19 +84,23 @@ class DuplicateIndex:
 
     @classmethod
     def of_recordings(cls, reference: Rows, store: FeatureStore) -> Self:
-        """Index a reference of recordings, which may be empty."""
+        """Return an index for finding copied recordings, with fixed limits. It starts with `reference`, which may be
+        empty.
+        """
         # How evenly the reference's speakers repeat a word says nothing about another speaker, so nothing is learned.
         fixed = np.array([(_UNUSED, _UNUSED, limit) for limit in _CLIP_LIMITS])
         return cls(store, store.store_details(reference), len(reference), len(reference), fixed[0], fixed[1:])
 
     @classmethod
     def fit(cls, reference: Rows, numbers: int, store: FeatureStore) -> Self:
-        """Learn how much distinct items other than recordings resemble each other.
+        """Return an index for finding copied texts, images or table rows, which starts with the reference set.
+
+        Its limits are learned from how much the distinct items of the reference resemble each other.
 
         Args:
-            reference: The reference set, in random order.
-            numbers: How many features of an appearance are numbers rather than categories.
-            store: Where the detail of photos is kept.
+            reference: The encoded reference set, in random order.
+            numbers: How many features of `Rows.appearance` are numbers rather than categories.
+            store: Where the bulky data of photos is kept.
         """
         reference = store.store_details(reference)
         are_photos = isinstance(reference.content[0], StoredDetail)
@@ -122,11 +128,15 @@ class DuplicateIndex:
 
     @property
     def reference(self) -> Rows:
-        """The rows of the reference."""
+        """The encoded items of the sponsor's reference set, without those that were added later."""
         return self.buffer.take(slice(self.reference_size))
 
     def find(self, rows: Rows) -> tuple[Mask, Values]:
-        """Return which items of one submission are copies, and their novelty (n,), which is suspicious below 1."""
+        """Find the items of one submission that are near-copies of indexed items or of each other. Nothing is added.
+
+        Returns:
+            A mask (n,) of the copies, and each item's novelty (n,), which is suspicious below 1.
+        """
         pool = self._followed_by(rows)
         is_source = np.arange(len(pool)) < self.size
         novelty, crowding = np.zeros((len(rows), 3)), np.zeros(len(rows))
@@ -152,7 +162,10 @@ class DuplicateIndex:
         return copies, (novelty[:, used] / self.limits[0, used]).min(axis=1, initial=np.inf)
 
     def find_translations(self, rows: Rows) -> Mask:
-        """Return which texts of one submission say what a reference item says, given a multilingual encoder."""
+        """Return a mask (n,) of one submission's texts that are translations of reference texts.
+
+        The features must come from a multilingual encoder.
+        """
         if not rows:
             return np.zeros(0, np.bool_)
         public = self.reference.features
@@ -161,7 +174,7 @@ class DuplicateIndex:
         return select_junk(-novelty, novelty < _TRANSLATED, rate(usual < _TRANSLATED), _TRANSLATED_RATE)
 
     def add(self, rows: Rows) -> None:
-        """Add accepted items."""
+        """Add accepted items to the index, so that later copies of them are found."""
         self.size = len(self._followed_by(rows))
 
     def _followed_by(self, rows: Rows) -> Rows:

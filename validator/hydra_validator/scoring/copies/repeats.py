@@ -1,8 +1,8 @@
-"""Which repeated rows stay in the dataset?
+"""Decide which repeated rows of a submission stay in the dataset, because chance explains them.
 
 Many people are 35, married, and work 40 hours, and many write "thank you". Nothing tells the second of them from a copy
 of the first, so only the first earns the price. But a dataset without the others would lack just the ordinary people.
-So a submission keeps as many repeats as the reference predicts beside its new rows.
+So a submission keeps as many repeats as the reference set predicts beside its new rows.
 
 The chance that the next row is new is the share of the reference's rows that occur once (Good 1953). It falls as the
 dataset grows, at a pace that follows from the rows that occur twice (Chao and Jost 2012).
@@ -27,15 +27,17 @@ _MOST_DOUBT = 0.15  # that is added to the rate of dissent of a reference with f
 
 @dataclass(frozen=True, slots=True)
 class Repeats:
-    """How often rows recur by chance. Rows are equal if their keys are, whatever their labels.
+    """A model of how often equal table rows or texts occur by chance, so that honest repeats can stay in a dataset.
+
+    Rows are equal if `keys_of` gives them the same key, whatever their labels.
 
     Attributes:
-        counts: How often each row occurs in the reference and among the rows that were kept so far.
+        counts: How often each row occurs in the reference set and among the rows that were kept so far.
         labels: The labels that each of those rows has had.
         dissent_rate: How often an honest repeat may have another label than its row mostly has.
         reference_size: The number of rows in the reference, with its repeats.
-        singles: How many of them occur once.
-        pairs: How many occur twice.
+        singles: How many distinct rows occur once in the reference.
+        pairs: How many distinct rows occur twice in the reference.
     """
 
     counts: Counter[bytes]
@@ -47,10 +49,10 @@ class Repeats:
 
     @classmethod
     def fit(cls, reference: Sequence[tuple[bytes, int]], match_chance: float) -> Self | None:
-        """Count the keys of a reference. Returns None if it predicts no repeats.
+        """Estimate from a reference set how often rows recur by chance. Returns None if practically none should.
 
         Args:
-            reference: The key and the label of each row.
+            reference: The key from `keys_of` and the label of each row.
             match_chance: The result of `chance_of_match`. It stands in for the repeats that a reference lacks because
                 it is small, or because its sponsor has removed them.
         """
@@ -77,7 +79,13 @@ class Repeats:
         return cls(counts, labels, rate(np.array(dissents)) + doubt, size, singles, pairs)
 
     def select(self, new: Rows, copies: Rows) -> Mask:
-        """Return which of a submission's `copies` (n,), given in random order, stay beside its valid `new` rows."""
+        """Return a mask (n,) of a submission's duplicate rows that chance can explain, which therefore stay in the
+        dataset.
+
+        Args:
+            new: The submission's valid rows that are no duplicates. The more there are, the more duplicates may stay.
+            copies: Its `n` duplicate rows, in random order.
+        """
         own, keys = set(keys_of(new)), keys_of(copies)
         # A repeat of a rejected row is no better than that row.
         places = [place for place, key in enumerate(keys) if key in self.counts or key in own]
@@ -97,9 +105,11 @@ class Repeats:
         return selected
 
     def find_relabeled(self, new: Rows, repeats: Rows) -> Mask:
-        """Return which of the selected `repeats` (n,) contradict their rows' labels beyond the usual rate.
+        """Return a mask (n,) of the `repeats` whose labels contradict those of the equal earlier rows suspiciously
+        often.
 
-        Equal people can have different labels. But copies with wrong ones would poison the dataset at no cost.
+        Equal people can have different labels. But copies with wrong ones would poison the dataset at no cost. `new`
+        holds the submission's valid rows that are no duplicates.
         """
         own = dict(zip(keys_of(new), new.labels.tolist(), strict=True))
         earlier = [self.labels.get(key) or Counter([own[key]]) for key in keys_of(repeats)]
@@ -107,7 +117,7 @@ class Repeats:
         return flagged & select_junk(flagged.astype(np.int64), flagged, self.dissent_rate, junk_rate=1.0)
 
     def add(self, kept: Rows) -> None:
-        """Count the rows that a submission adds to the dataset."""
+        """Record the rows and labels that a submission adds to the dataset, which later submissions may repeat."""
         for key, label in zip(keys_of(kept), kept.labels.tolist(), strict=True):
             self.counts[key] += 1
             self.labels[key][label] += 1
@@ -138,12 +148,15 @@ class Repeats:
 
 
 def keys_of(rows: Rows) -> list[bytes]:
-    """Return what equal rows share. "Thanks!" equals "thanks", since the search for copies cannot tell them apart."""
+    """Return a key for each encoded item, by which repeated items are counted. Items that look alike get equal keys.
+
+    "Thanks!" equals "thanks", since the search for copies cannot tell them apart.
+    """
     return [each.tobytes() for each in rows.appearance]
 
 
 def chance_of_match(columns: Iterable[Sequence[Hashable]]) -> float:
-    """Return the chance that two rows of a table are equal if its `columns` are independent."""
+    """Return the chance that two random rows of a table are equal, assuming that its `columns` are independent."""
     chance = 1.0
     for cells in columns:
         matches = sum(count * (count - 1) for count in Counter(cells).values())

@@ -1,6 +1,7 @@
-"""Encoding of well-formed items as `Rows`, with pretrained models or, without any, by built-in rules.
+"""Encode a campaign's well-formed items as `Rows` of integer features, with pretrained models or by built-in rules.
 
-There is one module for each modality. They import none of the signals. Start at `fit_encoder`.
+There is one module for each kind of data: `images`, `speech`, `tables` and `texts`. They import none of the checks that
+use the features. Start at `fit_encoder`, which chooses among them.
 """
 
 from collections.abc import Sequence
@@ -17,12 +18,12 @@ Encoder = ImageEncoder | SpeechEncoder | TableEncoder | TextEncoder
 
 
 def fit_encoder(view: RowView, models: ScoringModels, reference: Sequence[Item], seed: int) -> Encoder:
-    """Return the encoder of one campaign.
+    """Return the encoder that turns a campaign's items into features, fitted on the campaign's reference set.
 
     Args:
-        view: The scorer's view of the campaign's items.
-        models: The campaign's pretrained models, which must suit the view's modality.
-        reference: The well-formed reference set, from which the scale of columns and pixels is learned.
+        view: Reads the content and the label of the campaign's items, and says what kind of data they are.
+        models: The campaign's pretrained models, which must suit that kind of data.
+        reference: The sponsor's well-formed examples, from which the scale of columns and pixels is learned.
         seed: Selects the part of long texts that the language model reads.
     """
     if view.modality == "audio":

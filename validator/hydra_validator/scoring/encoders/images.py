@@ -1,4 +1,7 @@
-"""Encoding of photos and of smaller arrays of pixels. Exposure is corrected first, so dim light costs nothing."""
+"""Encode photos and smaller arrays of pixels for scoring.
+
+A photo's exposure is corrected, so dim light costs nothing.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -17,7 +20,10 @@ _THUMBNAIL_SIDE = 12
 
 
 class ImageEncoder:
-    """Encodes the images of one campaign. Without a model, their pixels stand in for their meaning."""
+    """Turns the images of one campaign into the features by which they are scored.
+
+    Photos are embedded by a pretrained model. Without one, and for smaller arrays, the pixels are the features.
+    """
 
     def __init__(self, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> None:
         """Learn the level of white from the reference, since arrays do not say what their range is."""
@@ -27,7 +33,7 @@ class ImageEncoder:
         self.white = float(brightest) or 1.0
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Encode at least one item. Each row is independent of the others."""
+        """Return the features of one or more images. An image's features do not depend on the other images."""
         if not self.view.is_picture:
             pixels = to_features(np.array([self._levels(item) for item in items]) * LIMIT)
             rows = Rows.of(self.view.labels(items), pixels, pixels, [hash_cells(row) for row in pixels.tolist()])

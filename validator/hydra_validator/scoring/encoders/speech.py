@@ -1,4 +1,7 @@
-"""Encoding of speech. Pauses at either end are cut and the volume is corrected first, so neither counts."""
+"""Encode recordings of speech for scoring.
+
+Pauses at either end are cut and the volume is corrected, so neither counts.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -30,13 +33,14 @@ _AT_ONCE = 64  # clips whose spectrograms are held
 
 
 class SpeechEncoder:
-    """Encodes the recordings of one campaign.
+    """Turns the recordings of one campaign into the features by which they are scored.
 
-    Without a model, a small spectrogram stands in for their meaning. That finds copies, but hardly recognizes a word
-    in another voice, so no transcript is checked.
+    Without a pretrained model, a small spectrogram stands in for the embedding. That finds copies, but hardly
+    recognizes a word in another voice, so no transcript is checked.
 
     Attributes:
-        classes: The class of each transcript that can be checked.
+        classes: The class index of each transcript that recurs in the reference set, and can so be checked like a
+            label.
     """
 
     def __init__(self, view: RowView, models: ScoringModels, reference: Sequence[Item]) -> None:

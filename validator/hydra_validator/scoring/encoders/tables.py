@@ -1,4 +1,4 @@
-"""Encoding of table rows. Any two categories are equally far apart, whether they are common, rare or unknown."""
+"""Encode table rows for scoring. Any two categories are equally far apart, whether they are common, rare or unknown."""
 
 import functools
 from collections import Counter
@@ -23,14 +23,16 @@ _MAX_PAIRED = 32  # columns that are compared with each other
 
 
 class TableEncoder:
-    """Encodes the rows of one campaign.
+    """Turns the table rows of one campaign into the features by which they are scored.
+
+    Numbers are scaled by the reference set, and categories are encoded one-hot.
 
     Attributes:
-        view: The scorer's view of the campaign's rows.
-        center: The mean (p,) of each number in the reference, which also fills gaps.
-        span: The deviation (p,) that becomes `LIMIT`. It is the geometric mean of the column's range and five standard
-            deviations: the range alone lets one extreme value flatten all others, and the deviation alone lets a rare
-            value outweigh whole columns.
+        view: Reads the cells of the campaign's rows.
+        center: The mean (p,) of each numeric column in the reference, which also fills empty cells.
+        span: The deviation (p,) from the mean that becomes the largest feature. It is the geometric mean of the
+            column's range and five standard deviations: the range alone lets one extreme value flatten all others, and
+            the deviation alone lets a rare value outweigh whole columns.
         categories: The most common names in each column of categories. All others share one further feature.
     """
 
@@ -43,7 +45,7 @@ class TableEncoder:
         self.categories = [[name for name, _ in Counter(column).most_common(_MAX_CATEGORIES)] for column in names.T]
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Encode at least one item. Each row is independent of the others."""
+        """Return the features of one or more table rows. A row's features do not depend on the other rows."""
         numbers, names = _cells(self.view, items)
         deviations = self._deviations(numbers)
         parts, levels = [deviations * LIMIT], []

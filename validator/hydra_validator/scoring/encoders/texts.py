@@ -1,4 +1,4 @@
-"""Encoding of texts and conversations. Capitals and punctuation are removed first, so they never affect a score."""
+"""Encode texts and conversations for scoring. Capitals and punctuation are removed, so they never affect a score."""
 
 import hashlib
 import itertools
@@ -34,14 +34,17 @@ _HASHED_AT_ONCE = 16  # texts, since hashing takes many times their size in memo
 
 
 class TextEncoder:
-    """Encodes the texts of one campaign.
+    """Turns the texts or conversations of one campaign into the features by which they are scored.
+
+    Texts are embedded by a pretrained model or, without one, by hashed character n-grams.
 
     Attributes:
-        view: The scorer's view of the campaign's texts.
+        view: Reads the texts of the campaign's items.
         models: The campaign's pretrained models.
         seed: Selects the words of a long text that the language model reads.
         counted: The contents of the reference items whose words `pairs` counts.
-        pairs: In how many of them one word follows another. It is the language model for languages that have no other.
+        pairs: In how many of those items one word follows another. This serves as a language model for languages that
+            the pretrained one does not know.
     """
 
     def __init__(self, view: RowView, models: ScoringModels, reference: Sequence[Item], seed: int) -> None:
@@ -53,14 +56,21 @@ class TextEncoder:
         self.pairs = Counter(pair for each in reference[:_COUNTED_TEXTS] for pair in _word_pairs(view, each))
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Encode at least one item. Each row is independent of the others, and of the seed."""
+        """Return the features of one or more texts. A text's features depend neither on the other texts nor on the
+        seed.
+        """
         parts = self._parts(items)
         words = [_words(self._folded(each)) for each in parts]
         spelling = hash_characters([" ".join(each) for each in words])
         return Rows.of(self.view.labels(items), self._embed(parts), spelling, [_hash_words(each) for each in words])
 
     def add_fluency(self, rows: Rows, items: Sequence[Item]) -> Rows:
-        """Return the items' `rows` with the texture that the language model finds, which depends on the seed."""
+        """Return the `rows` of the encoded `items`, with measures of how much better each text reads forward than
+        backward.
+
+        `coherence.reject_word_salad` finds them in `Rows.texture`. They depend on the seed, so they cannot be cached
+        with the other features. Without a language model, the rows are unchanged.
+        """
         if self.models.language is None:
             return rows
         texts = [self._folded(each) for each in self._parts(items)]
@@ -120,7 +130,10 @@ class TextEncoder:
 
 
 def hash_characters(texts: Sequence[str]) -> Features:
-    """Hash the runs of three to five characters within words to features (n, 512) (Weinberger et al. 2009)."""
+    """Return features (n, 512) of texts without a model, by hashing their character n-grams (Weinberger et al. 2009).
+
+    The n-grams are the runs of three to five characters within words.
+    """
     hashed = HashingVectorizer(analyzer="char_wb", ngram_range=(3, 5), n_features=_TEXT_FEATURES, norm=None)
     starts = range(0, len(texts), _HASHED_AT_ONCE)
     counts = np.vstack([hashed.transform(texts[start : start + _HASHED_AT_ONCE]).toarray() for start in starts])

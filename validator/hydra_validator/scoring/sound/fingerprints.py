@@ -1,9 +1,9 @@
-"""Is one clip the same recording as another, after a cut, a change of speed or volume, or compression?
+"""Detect whether a clip is a copy of another recording, even after a cut, a change of speed or volume, or compression.
 
 One person who says a word twice gives two clips with nearly the same embedding, so distances cannot tell. But nobody
 can repeat the fine detail of a spectrogram, and a copy keeps it (Haitsma and Kalker 2002). As for photos, a coarse
 search proposes where the loudest part of the new clip may lie in an earlier one, a pattern search refines that, and the
-correlation of the aligned detail decides. Sums are of whole numbers or in a fixed order.
+correlation of the aligned detail decides. Sums are of whole numbers or in a fixed order, so all machines agree.
 """
 
 import math
@@ -30,12 +30,12 @@ _NOISE = 10_000.0  # added to the energy of any detail, so that clips with hardl
 
 
 class Fingerprint(NamedTuple):
-    """A clip as it is compared.
+    """The fine detail of a recording's spectrogram, by which `mismatch` detects copies of the recording.
 
     Attributes:
-        detail: The second differences (frames, BINS) of its levels, along both axes. Volume, microphone and
-            intonation vanish in them.
-        center: The frame in the middle of its loudest part.
+        detail: The second differences (frames, BINS) of the spectrogram's levels, along both axes. Volume, microphone
+            and intonation vanish in them.
+        center: The frame in the middle of the recording's loudest part.
     """
 
     detail: Features
@@ -43,7 +43,7 @@ class Fingerprint(NamedTuple):
 
 
 def prepare(levels: Integers) -> Fingerprint:
-    """Return the form in which a clip is compared, given the levels (frames, BINS) of its speech."""
+    """Return the fingerprint by which copies of a recording are detected, given its log spectrogram (frames, BINS)."""
     audible = np.maximum(0, levels - (levels.max() - _RANGE))
     padded = np.pad(audible, 2, "edge")
     ripple = 2 * padded[:, 2:-2] - padded[:, 4:] - padded[:, :-4]
@@ -56,11 +56,15 @@ def prepare(levels: Integers) -> Fingerprint:
 
 
 def mismatch(clip: Fingerprint, earlier: Sequence[Fingerprint]) -> float:
-    """Return one less the correlation with the best of some earlier clips: 0 for an exact copy.
+    """Return how unlikely it is that a recording is an edited copy of one of some earlier recordings.
 
     Args:
-        clip: The new clip.
-        earlier: At least one clip, the likeliest source first.
+        clip: The new recording.
+        earlier: At least one recording, the likeliest source first.
+
+    Returns:
+        One minus the correlation with the best aligned source: about 0 for an exact copy, and above 0.5 for another
+        take of the same words.
     """
     patches = _patches(clip.detail, clip.center, _VIEWS)
     frames = np.cumsum([len(each.detail) for each in earlier])
@@ -71,7 +75,7 @@ def mismatch(clip: Fingerprint, earlier: Sequence[Fingerprint]) -> float:
 
 
 def compile_kernels() -> list[Any]:
-    """Compile the kernels for a sandbox, which cannot cache them itself, and return them."""
+    """Compile this module's Numba functions and return them, for a sandbox, which cannot cache compiled code itself."""
     clip = prepare(np.zeros((_PATCH, BINS), np.int64))
     mismatch(clip, [clip])
     return [_patches, _refine]

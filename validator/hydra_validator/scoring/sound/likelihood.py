@@ -41,11 +41,11 @@ _SPARE_TOKENS, _TOKENS_PER_SECOND = 32, 16
 
 
 class SentenceScorer:
-    """Scores sentences against recordings with one Whisper model.
+    """Estimates with a Whisper model whether a recording says the sentence that its speaker was asked to read.
 
     Attributes:
         prefix: The special tokens that precede a transcript.
-        rivals: The embeddings (`_RIVAL_TOKENS`, width) of the most frequent tokens.
+        rivals: The embeddings (`_RIVAL_TOKENS`, width) of the most frequent tokens, with which each token is compared.
     """
 
     def __init__(self, files: Mapping[str, bytes], languages: Sequence[str]) -> None:
@@ -83,7 +83,10 @@ class SentenceScorer:
 
     @torch.inference_mode()
     def gains(self, clip: Clip, sentence: str) -> NDArray[np.float32]:
-        """Return how much likelier a recording makes each token of a sentence than its scrambled copy does, in nats.
+        """Return for each token of a sentence how much evidence a recording gives that it is said, in nats.
+
+        The gain is the token's log-likelihood given the recording, less that given the recording with its syllables in
+        reverse order. It is about 0 for a wrong sentence.
 
         Args:
             clip: At least one sample at 16 kHz.

@@ -1,4 +1,7 @@
-"""Measure a recording for `quality.assess_clips`. The result is advice, so it need not have the same bits everywhere.
+"""Measure the quality of a recording: its level, noise, clipping, pace, and how well it fits its sentence.
+
+`clip_quality.assess_clips` turns the measures into advice for reviewers. They decide no pay, so they need not have the
+same bits on every machine.
 
 The measures of a clip depend on nothing but the clip and its sentence. Levels are those of the telephone band without
 mains hum, so that they mean the same for every microphone.
@@ -27,12 +30,19 @@ _AMPLITUDE_EDGES = (0.4, 0.55, 0.7, 0.85, np.inf)  # as shares of the peak
 
 
 class ClipMeter:
-    """Measures the recordings of one campaign. Without a `scorer`, it does not compare them with their sentences."""
+    """Measures the quality of a speech campaign's recordings, such as their noise and clipping, as advice for
+    reviewers.
+
+    If the campaign has a Whisper model, the meter also measures how well each recording fits its sentence.
+    """
 
     def __init__(self, whisper_files: Mapping[str, bytes], languages: Sequence[str]) -> None:
-        """Return a meter, given the files of the campaign's Whisper by name, if it has one, and its languages.
+        """Load the campaign's Whisper model, if it has one. Without one, or without its tokenizer, torch is not
+        imported.
 
-        Without files, or with a Whisper that lacks its tokenizer, this does not import torch.
+        Args:
+            whisper_files: The contents of the model's files by name. It may be empty.
+            languages: The campaign's ISO 639 codes.
 
         Raises:
             UnsupportedModelError: The files are not those of a Whisper model.
@@ -44,9 +54,9 @@ class ClipMeter:
             self.scorer = SentenceScorer(whisper_files, languages)
 
     def measure(self, clips: Sequence[NDArray[np.int16]], sentences: Sequence[str]) -> list[ClipMeasures]:
-        """Measure the recordings of one submission, which are samples at 16 kHz, given the sentence of each.
+        """Return the quality measures of each recording, given the sentence that it is supposed to say.
 
-        A clip may be empty, and lasts at most 30 seconds. A sentence may be any text.
+        A clip consists of samples at 16 kHz. It may be empty, and lasts at most 30 seconds. A sentence may be any text.
         """
         return [self._measure(clip, text[:_MAX_CHARACTERS]) for clip, text in zip(clips, sentences, strict=True)]
 

@@ -20,8 +20,9 @@ WINDOW, HOP = 400, 80
 BINS, HERTZ_PER_BIN = 96, 40
 """Only the telephone band is computed. Every microphone records it, so a better one does not make a clip unfamiliar."""
 BANDS = 80
+"""The number of mel bands, as Whisper expects."""
 DECIBEL = 4
-"""The steps of a level per decibel."""
+"""How many steps of the integer levels from `to_levels` make one decibel."""
 _STEP, _STEPS = 1.0592537251772889, 1024  # the power ratio of a quarter decibel, and more steps than any clip reaches
 _WAVE_UNIT = 2**20  # sums of 400 products with int16 samples stay below 2^53
 _TAYLOR_TERMS = 20
@@ -31,7 +32,10 @@ _GEOMETRIC_HERTZ, _GEOMETRIC_RATIO = 1005.64528123, 1.0391508907
 
 
 def power_spectrum(samples: NDArray[np.int16]) -> Values:
-    """Return the power (frames, BINS) of a clip at 16 kHz. Even an empty clip has one frame."""
+    """Return the power spectrogram (frames, BINS) of a clip at 16 kHz, with the same bits on every machine.
+
+    Frames are 5 ms apart. Even an empty clip has one frame.
+    """
     padded = np.pad(samples.astype(np.float64), WINDOW // 2)
     frames = np.ascontiguousarray(sliding_window_view(padded, WINDOW)[::HOP])
     real, imaginary = np.hsplit(frames @ _waves() / _WAVE_UNIT, 2)
@@ -39,12 +43,12 @@ def power_spectrum(samples: NDArray[np.int16]) -> Values:
 
 
 def to_mel(power: Values) -> Values:
-    """Return the power (frames, BANDS) in the mel bands, given that (frames, BINS) in the bins."""
+    """Convert a power spectrogram (frames, BINS) to Whisper's mel bands (frames, BANDS)."""
     return multiply(power, _mel_filters())
 
 
 def to_levels(power: Values) -> Integers:
-    """Return the logarithm of each power, in steps of which `DECIBEL` make a decibel. Digital silence is 0."""
+    """Convert powers to whole quarter decibels, with the same result on every machine. Digital silence becomes 0."""
     return np.asarray(np.searchsorted(_level_edges(), power), np.int64)
 
 
