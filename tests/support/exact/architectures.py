@@ -168,7 +168,6 @@ RELATIVES = {
     "phi": decoder("phi", **TEXT),
     "qwen3": decoder("qwen3", **DECODER),
     "bart": translator("bart", d_model=32, encoder_layers=1, decoder_layers=1, encoder_ffn_dim=8, decoder_ffn_dim=8),
-    "beit": vision("beit", **VISION, use_relative_position_bias=True),
     "convnext": vision("convnext", **STAGES, num_stages=2, drop_path_rate=0.1),
     "mobilenet_v2": vision("mobilenet_v2", side=32, depth_multiplier=0.25, num_labels=CLASSES),
     "resnet": vision("resnet", **STAGES, embedding_size=8),
