@@ -46,7 +46,7 @@ from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.evaluation.comparison import measure
+from hydra_node.evaluation.comparison import evaluate_on_test_set
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -171,7 +171,7 @@ class Trial:
         """Return the error of a run's export on the archive's test clips."""
         holdout = Holdout(str(self.data / "test"), (), ReadOptions())
         with open_candidates(self.ipfs, TrainedModel(None, run.spec, run.checkpoint)) as found:
-            [outcome] = measure(self.ipfs, found.contenders(with_alternative=False), holdout, _ignore)
+            [outcome] = evaluate_on_test_set(self.ipfs, found.contenders(with_alternative=False), holdout, _ignore)
         return outcome.overall.score.value
 
 

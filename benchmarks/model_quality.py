@@ -43,7 +43,7 @@ from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.row_keys import row_key
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
-from hydra_node.evaluation.comparison import measure
+from hydra_node.evaluation.comparison import evaluate_on_test_set
 from hydra_node.evaluation.curve import ValidationCurve, checkpoint_spacing
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Validation
@@ -183,7 +183,7 @@ class Trial:
             if found.assessment:
                 lines = [*describe_assessment(found.assessment), *describe_examples(found.assessment)]
                 print(textwrap.indent("\n".join(lines), "  "), flush=True)
-            [outcome] = measure(self.ipfs, found.contenders(with_alternative=False), holdout, _ignore)
+            [outcome] = evaluate_on_test_set(self.ipfs, found.contenders(with_alternative=False), holdout, _ignore)
         return outcome.metric.name.lower(), outcome.overall.score.value
 
     def _baseline(self) -> tuple[str, float]:

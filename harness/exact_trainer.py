@@ -11,7 +11,7 @@ from torch import nn
 from hydra_node.compute.exact import devices, execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen
-from hydra_node.compute.fidelity.comparison import WeightedBatch, comparing
+from hydra_node.compute.fidelity.comparison import WeightedBatch, compare_with_torch
 from hydra_node.compute.fidelity.layer_checks import check_frozen_statistics, refuse_gradient_hooks
 from hydra_node.compute.optim.optimizers import Optimizer, canonicalize, unflatten
 from hydra_node.compute.spec import AdamWSpec, SgdSpec
@@ -88,7 +88,7 @@ class ExactTrainer:
         trainable = _trainable(module)
         refuse_gradient_hooks(module)
         threads = threads or torch.get_num_threads()
-        _, frozen = tracing.state(module)
+        _, frozen = tracing.state_arrays(module)
         executor = devices.tested_executor(frozen, device, threads)
         parameters = np.empty(sum(each.numel() for each in trainable.values()), np.float32)
         views = unflatten(parameters, {name: tuple(each.shape) for name, each in trainable.items()})
@@ -152,7 +152,7 @@ class ExactTrainer:
             if id(graph) not in self._checked:
                 check_frozen_statistics(self._module, [graph])
                 weights = unflatten(self.parameters, self._shapes, "state/")
-                with comparing(self._module, self._loss, [graph]) as comparison:
+                with compare_with_torch(self._module, self._loss, [graph]) as comparison:
                     comparison.check_graphs([graph], [part], weights, self._frozen)
                 self._checked.add(id(graph))
 
@@ -166,7 +166,7 @@ class ExactTrainer:
             whole = WeightedBatch(tensors, whole.weights.repeat(2), whole.keys.repeat(2))
         middle = len(whole.keys) // 2
         halves = [whole.take(slice(middle)), whole.take(slice(middle, None))]
-        with comparing(self._module, self._loss, graphs) as comparison:
+        with compare_with_torch(self._module, self._loss, graphs) as comparison:
             difference = comparison.effect_of_splitting(whole, halves)
         if difference:
             raise UnsupportedModelError(

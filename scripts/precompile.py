@@ -19,10 +19,10 @@ MODULES = (
 
 
 def compile_kernels() -> None:
-    from hydra_node.compute.engine import kernels
+    from hydra_node.compute.engine import precompile
     from hydra_validator.scoring import linalg
 
-    kernels.compile_kernels()
+    precompile.compile_kernels()
     linalg.compile_kernels()
 
 

@@ -9,11 +9,11 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.sampler_state import length
+from hydra_node.compute.data.sampler_state import count_positions
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.shares import Planner, SampleCosts
+from hydra_node.compute.engine.shares import SampleCosts, SamplePlanner
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim import optimizers
 
@@ -37,7 +37,7 @@ def train(
     codec = CODECS[spec.codec]
     sampler = Sampler(spec.seed, len(samples))
     policy = spec.shares if slowdown else "equal"
-    planner = Planner(policy, spec.global_batch, program.manifest.granularity, SampleCosts.of(program))
+    planner = SamplePlanner(policy, spec.global_batch, program.manifest.granularity, SampleCosts.of(program))
     state = TrainState.start(spec, model)
     reports: dict[str, Telemetry] = {}
     waited: dict[str, float] = {}
@@ -50,7 +50,7 @@ def train(
                 started = time.thread_time()
                 computed = contribution(model, samples.draw(sampler, ranges))
                 sent.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
-                counts.append(length(ranges))
+                counts.append(count_positions(ranges))
                 seconds[member] = (time.thread_time() - started) * (slowdown() if slowdown else 1)
             own = seconds[member]
             reports[member] = Telemetry(planner.work(ranges), own, waited.get(member, 0.0), observed_seconds=own)

@@ -36,13 +36,13 @@ def start(command: Callable[..., None], *, extra_options: bool = False) -> None:
     allocator.retain_freed_memory()
     gc.freeze()  # as in `hydra-node`: the imported modules are no garbage, so no collection need scan them
     atexit.register(gc.freeze)
-    processes.protect_descendants()
+    processes.disable_imports_from_cwd()
     password.withhold_from_descendants()
     logs.configure(os.environ.get("HYDRA_LOG") or "warning", sys.stderr)
     app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
     app.command(context_settings={"allow_extra_args": extra_options, "ignore_unknown_options": extra_options})(command)
     try:
-        with allocator.collecting_rarely():
+        with allocator.infrequent_garbage_collection():
             app()
     except (HydraError, OSError) as error:
         print(f"error: {error}", file=sys.stderr)

@@ -109,7 +109,7 @@ __all__ = list(_MODULES)
 def __getattr__(name: str) -> Any:
     # Imported lazily so that processes that do not train never import torch.
     if name in _MODULES:
-        with extras.explained():
+        with extras.explain_missing_imports():
             return getattr(importlib.import_module(_MODULES[name]), name)
     if name == "events":
         return importlib.import_module("hydra_node.events")

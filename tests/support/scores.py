@@ -15,6 +15,6 @@ def summarize(
     metric: Metric = Metric.ACCURACY,
 ) -> list[Slice]:
     """Return the slice of all rows and then one for each class, given each row's score under one or two models."""
-    parts = groups.divide(range(len(classes)), groups.by_name("label", classes), [])
+    parts = groups.split_into_slices(range(len(classes)), groups.by_name("label", classes), [])
     ours, theirs = ([Prediction(float(score), 1) for score in each] for each in (scores, reference))
     return score_slices(metric, parts, ours, theirs)

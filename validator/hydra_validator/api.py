@@ -16,7 +16,7 @@ from hydra_node.session.operation import Operation
 from hydra_node.system import extras
 from hydra_node.system.options import Options
 from hydra_node.system.sandbox import confinement
-from hydra_node.system.sandbox.confinement import Reach
+from hydra_node.system.sandbox.confinement import DeviceAccess
 from hydra_validator import validator
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Opinion, Services
@@ -84,7 +84,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
         wei(options.storage_fee),
         wei(options.max_bond),
     )
-    confinement.warn_of_shortfall(session.note, Reach.of(device))
+    confinement.warn_if_unconfined(session.note, DeviceAccess.of(device))
     total = confirm_stake(session, chain, Role.VALIDATOR, options.stake)
 
     async def work(report: Listener) -> None:

@@ -92,7 +92,7 @@ class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
             with contextlib.suppress(ValueError, RecursionError):
                 theirs = msgspec.json.decode(text, type=_Stamp).release
                 if theirs and not releases.is_compatible(theirs):
-                    raise releases.mismatch("this network", theirs) from None
+                    raise releases.mismatch_error("this network", theirs) from None
             raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({error})") from None
 
     def save(self, path: Path) -> None:
@@ -120,7 +120,7 @@ class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
 
     def mismatch(self) -> releases.OtherReleaseError:
         """Return the error for contracts that this release's code did not create."""
-        error = releases.mismatch("this network", self.release)
+        error = releases.mismatch_error("this network", self.release)
         if self.is_older:
             error.remedy += "; balance, claim, unstake and leave still work"
         return error

@@ -348,7 +348,7 @@ class Client:
         """List the chain's training jobs, oldest first."""
         return listing.list_jobs(self.session, Kind.TRAINING)
 
-    @extras.explained()
+    @extras.explain_missing_imports()
     def train(
         self,
         job: int | None = None,
@@ -399,7 +399,7 @@ class Client:
 
     # Data
 
-    @extras.explained()
+    @extras.explain_missing_imports()
     def create_campaign(self, request: CampaignRequest, *, wait: bool = False) -> Campaign:
         """Open a campaign that pays for speech, or for data like your own examples, and put its reward in escrow.
 
@@ -443,7 +443,7 @@ class Client:
 
         return statuses(self.session)
 
-    @extras.explained()
+    @extras.explain_missing_imports()
     def create_dataset(
         self, source: Source, *, columns: ReadOptions | None = None, license_name: str = "none"
     ) -> Dataset:

@@ -22,7 +22,7 @@ class Job(EscrowHandle["Job"]):
         """Return the job's current state, from the chain and from peers."""
         return job_status(self._session, self.number)
 
-    @extras.explained()
+    @extras.explain_missing_imports()
     def export(self, out: str | Path, *, step: int | None = None) -> ModelExported:
         """Save the job's model at the checkpoint that validated best, with a model card that shows how to load it.
 

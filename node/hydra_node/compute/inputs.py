@@ -56,7 +56,7 @@ def input_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
     return open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes + sum(file.size for file in program_files(ipfs, spec))
 
 
-def with_links(content_bytes: int, roots: int = 1) -> int:
+def max_stored_bytes(content_bytes: int, roots: int = 1) -> int:
     """Return the most bytes that content under so many `roots` may take with its manifests, directories and nodes."""
     return content_bytes + content_bytes // 64 + roots * 2 * MAX_BLOCK_BYTES
 

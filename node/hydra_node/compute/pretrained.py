@@ -41,7 +41,7 @@ transformers.logging.disable_progress_bar()
 
 
 @contextlib.contextmanager
-def library_errors(action: str, remedy: str = "") -> Iterator[None]:
+def translate_library_errors(action: str, remedy: str = "") -> Iterator[None]:
     """Translate the errors of transformers and peft, which have no common base class, to UnsupportedModelError."""
     try:
         yield
@@ -54,7 +54,7 @@ def library_errors(action: str, remedy: str = "") -> Iterator[None]:
 
 def parse_config(document: bytes) -> Any:
     """Parse an untrusted config.json, ignoring loader settings. Raises UnsupportedModelError."""
-    with library_errors("read the model's config.json"):
+    with translate_library_errors("read the model's config.json"):
         fields = _sanitize(json.loads(document, object_hook=_special_float))
         name = fields.get("model_type")
         if name == "mistral" and "layer_types" in fields:  # as AutoConfig reads it
@@ -104,7 +104,7 @@ def _sanitize(fields: Any) -> Any:
     }
 
 
-def build(
+def build_model(
     model_class: Any, config: Any, tensors: dict[str, torch.Tensor], max_parameters: int, *, unused: str = ""
 ) -> nn.Module:
     """Build a float32 model whose weights all come from `tensors`.
@@ -119,7 +119,7 @@ def build(
     Raises:
         UnsupportedModelError: The model is larger than declared, or the tensors do not match the config.
     """
-    with _loading, library_errors("build the model"):
+    with _loading, translate_library_errors("build the model"):
         _check_size(model_class, config, max_parameters)
         model, info = model_class.from_pretrained(
             None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
@@ -130,7 +130,7 @@ def build(
     return cast(nn.Module, model)
 
 
-def skeleton(construct: Callable[[Any], nn.Module], config: Any) -> nn.Module:
+def build_on_meta_device(construct: Callable[[Any], nn.Module], config: Any) -> nn.Module:
     """Return `construct(config)` without allocating its tensors. Raises UnsupportedModelError for too many layers."""
     counter = itertools.count()
 
@@ -143,7 +143,7 @@ def skeleton(construct: Callable[[Any], nn.Module], config: Any) -> nn.Module:
 
 
 def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
-    model = skeleton(model_class, config)
+    model = build_on_meta_device(model_class, config)
     parameters = sum(each.numel() for each in model.parameters())
     buffers = sum(each.numel() for each in model.buffers())
     if parameters > max_parameters or buffers > max_parameters + _BUFFER_ELEMENTS:

@@ -208,7 +208,7 @@ def _wait_to_retry() -> None:
 
 def _prepare_process() -> None:
     allocator.retain_freed_memory()
-    processes.protect_descendants()
+    processes.disable_imports_from_cwd()
     withhold_from_descendants()
     processes.on_stop_request(signal.default_int_handler)
     if sys.platform == "linux":

@@ -36,7 +36,7 @@ def start_training(
     """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
     home = session.config.home
     LimitSource(home).read()  # an invalid limit is reported here, and not in a log
-    confinement.warn_of_shortfall(session.note)
+    confinement.warn_if_unconfined(session.note)
     former_rpc = session.config.rpc
     if link:
         networks.configure_network(session, link, rpc, replace=False, name=name)

@@ -56,7 +56,7 @@ def start(
     """Complete the options with their amounts, and start the trainer. See `Client.train`."""
     if options.follow and options.job_id:
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
-    confinement.warn_of_shortfall(session.note, confinement.Reach.of(options.worker.device))
+    confinement.warn_if_unconfined(session.note, confinement.DeviceAccess.of(options.worker.device))
     client = session.connect(signing=True, daemon=True)
     if options.job_id is not None:
         require_job(client, options.job_id, Kind.TRAINING)

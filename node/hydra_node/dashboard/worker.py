@@ -71,7 +71,7 @@ def run(task: SavedTask) -> None:
         # written.
         filesystem.remove(draft)
         draft.mkdir()
-        with extras.explained():
+        with extras.explain_missing_imports():
             result = action.run(Client(on_event=reporter.report, confirm=confirm), task.folder)
         filesystem.remove(task.folder / OUTPUT)
         filesystem.replace(draft, task.folder / OUTPUT)

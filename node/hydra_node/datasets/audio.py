@@ -68,7 +68,7 @@ class Excerpt(NamedTuple):
     end: float
 
 
-@extras.explained()
+@extras.explain_missing_imports()
 def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
     """Decode an audio file to a clip of 16-bit mono samples at 16 kHz. The file's tags are discarded.
 
@@ -96,7 +96,7 @@ def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
         raise InvalidDataError(f"unreadable audio ({error})") from error
 
 
-@extras.explained()
+@extras.explain_missing_imports()
 def from_waveform(waveform: NDArray[np.floating], rate: int) -> Clip:
     """Convert one channel of values between -1 and 1, sampled `rate` times per second, to a clip.
 

@@ -92,7 +92,7 @@ def _score_voices(
     variance_factor: float,
 ) -> list[Slice]:
     """Return `Assessment.voices` for the scored `rows`, given the name of each held-out row's speaker."""
-    parts = groups.divide(rows, (), [groups.by_name("speaker", names)] if any(names) else [])
+    parts = groups.split_into_slices(rows, (), [groups.by_name("speaker", names)] if any(names) else [])
     overall, *speakers = statistics.score_slices(
         Metric.CHARACTER_ERROR, parts, trained, reference, variance_factor=variance_factor
     )
@@ -103,7 +103,7 @@ def _score_classes(
     rows: Sequence[int], trained: Sequence[Prediction], reference: Sequence[Prediction], variance_factor: float
 ) -> list[Slice]:
     """Return `Assessment.classes` for the scored `rows`."""
-    parts = groups.divide(rows, groups.by_name("class", [each.truth for each in trained]), [])
+    parts = groups.split_into_slices(rows, groups.by_name("class", [each.truth for each in trained]), [])
     _, *classes = statistics.score_slices(Metric.ACCURACY, parts, trained, reference, variance_factor=variance_factor)
     return sorted(classes, key=lambda each: each.score.value)
 

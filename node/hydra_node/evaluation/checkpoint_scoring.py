@@ -41,7 +41,7 @@ class CheckpointScorer:
         recipe = read_recipe(program)
         writes_text = isinstance(recipe, TransformersRecipe) and recipe.task.generates
         count = scored_samples(program.spec, writes_text=writes_text)
-        return cls(model, held_out.head(count), recipe, validation or Validation())
+        return cls(model, held_out.first(count), recipe, validation or Validation())
 
     def extend(self, curve: ValidationCurve, parameters: Vector, step: int) -> ValidationCurve:
         """Score a checkpoint on the held-out samples, and return the validation curve with that result added.

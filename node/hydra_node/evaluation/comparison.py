@@ -9,7 +9,7 @@ from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.readers import Report
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation import groups, statistics
-from hydra_node.evaluation.groups import Members
+from hydra_node.evaluation.groups import SliceRows
 from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
@@ -49,7 +49,9 @@ class _Run(NamedTuple):
     predictions: list[Prediction]
 
 
-def measure(ipfs: IpfsClient, contenders: Sequence[Contender], holdout: Holdout, report: Report) -> list[Outcome]:
+def evaluate_on_test_set(
+    ipfs: IpfsClient, contenders: Sequence[Contender], holdout: Holdout, report: Report
+) -> list[Outcome]:
     """Return the outcome of each model on the same rows. Every further model is compared with the first.
 
     Raises:
@@ -70,7 +72,7 @@ def measure(ipfs: IpfsClient, contenders: Sequence[Contender], holdout: Holdout,
     if not common:
         raise InvalidRequestError("every test row is empty or too long for the model", remedy="use another test set")
     label = next((column.name for column in with_role(latest.trained, "label")), "")
-    parts = groups.divide(common, groups.by_name(label, latest.classes), groupings)
+    parts = groups.split_into_slices(common, groups.by_name(label, latest.classes), groupings)
     first, *others = runs
     name = "the held-out rows" if holdout.only_rows else Path(str(holdout.source)).name
     return [_outcome(name, parts, first, None), *(_outcome(name, parts, run, first) for run in others)]
@@ -124,7 +126,7 @@ def _find_warnings(run: _Run, scored_rows: int) -> list[str]:
     return warnings
 
 
-def _outcome(test: str, parts: Sequence[Members], run: _Run, reference: _Run | None) -> Outcome:
+def _outcome(test: str, parts: Sequence[SliceRows], run: _Run, reference: _Run | None) -> Outcome:
     contender = run.contender
     before = reference.predictions if reference else ()
     copies = statistics.design_effect(run.rows.keys)

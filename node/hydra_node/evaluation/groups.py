@@ -18,7 +18,7 @@ Group = tuple[Condition, ...]
 """The conditions that a row meets, in the terms of a campaign's `--want`."""
 
 
-class Members(NamedTuple):
+class SliceRows(NamedTuple):
     """The indices of the `rows` that meet some conditions."""
 
     kind: SliceKind
@@ -51,7 +51,9 @@ def by_column(column: Column, cells: Sequence[Any]) -> list[Group]:
     return by_name(column.name, names)
 
 
-def divide(rows: Sequence[int], classes: Sequence[Group], groupings: Sequence[Sequence[Group]]) -> list[Members]:
+def split_into_slices(
+    rows: Sequence[int], classes: Sequence[Group], groupings: Sequence[Sequence[Group]]
+) -> list[SliceRows]:
     """Return all rows, and then each class, group and subgroup that has any.
 
     Args:
@@ -59,7 +61,7 @@ def divide(rows: Sequence[int], classes: Sequence[Group], groupings: Sequence[Se
         classes: The class of each row. Empty unless the task is to predict one.
         groupings: For each column to group by, the group of each row.
     """
-    found = [Members(SliceKind.ALL, (), list(rows))]
+    found = [SliceRows(SliceKind.ALL, (), list(rows))]
     for grouping in groupings:
         found += _collect(SliceKind.GROUP, rows, [grouping])
     if classes:
@@ -71,8 +73,8 @@ def divide(rows: Sequence[int], classes: Sequence[Group], groupings: Sequence[Se
     return found
 
 
-def _collect(kind: SliceKind, rows: Sequence[int], groupings: Sequence[Sequence[Group]]) -> list[Members]:
+def _collect(kind: SliceKind, rows: Sequence[int], groupings: Sequence[Sequence[Group]]) -> list[SliceRows]:
     members = defaultdict(list)
     for row in rows:
         members[tuple(chain.from_iterable(grouping[row] for grouping in groupings))].append(row)
-    return [Members(kind, conditions, indices) for conditions, indices in members.items()]
+    return [SliceRows(kind, conditions, indices) for conditions, indices in members.items()]

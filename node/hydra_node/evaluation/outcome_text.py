@@ -42,7 +42,7 @@ def headline(outcome: Outcome) -> str:
     return "\n".join([overall, *(f"warning: {each}" for each in outcome.warnings)])
 
 
-def for_terminal(outcome: Outcome) -> str:
+def format_for_terminal(outcome: Outcome) -> str:
     """Return the whole outcome as plain text."""
     tables = [_cells(outcome, section) for section in sections(outcome)]
     widths = [max(map(len, column)) for column in zip(*(row for table in tables for row in table), strict=True)]
@@ -50,7 +50,7 @@ def for_terminal(outcome: Outcome) -> str:
     return "\n\n".join([headline(outcome), *aligned, "\n".join(_findings(outcome))]).strip()
 
 
-def for_card(outcome: Outcome | None) -> str:
+def format_for_card(outcome: Outcome | None) -> str:
     """Return a section of a model card in Markdown, which is empty if the model was not evaluated."""
     if outcome is None:
         return ""

@@ -119,7 +119,7 @@ def _run_transformers(
     *,
     generations: int,
 ) -> list[Prediction]:
-    from hydra_node.compute.pretrained import library_errors  # importing transformers takes seconds
+    from hydra_node.compute.pretrained import translate_library_errors  # importing transformers takes seconds
     from hydra_node.models.huggingface import base_model, finetuning
 
     def ignore(_decision: str) -> None:
@@ -129,11 +129,11 @@ def _run_transformers(
     base_model.locate(str(folder), ignore)
     model = base_model.load(folder, recipe.task, labels=(), seed=0, note=ignore).eval()
     if recipe.task is Task.TRANSCRIPTION:
-        with library_errors("transcribe the rows"):
+        with translate_library_errors("transcribe the rows"):
             return list(_transcribe(model, folder, recipe, rows))
     options = TrainingOptions()  # the export holds the job's limits
     preprocessor = finetuning.preprocessor_of(recipe.task)(model, folder, recipe.columns, options, ignore)
-    with library_errors("run the model on the rows"):
+    with translate_library_errors("run the model on the rows"):
         runner = _Runner(preprocessor, preprocessor.prepare())
         if recipe.task.generates:
             return [runner.score_text(row, generates=index < generations) for index, row in enumerate(rows)]

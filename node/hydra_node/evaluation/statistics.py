@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 from scipy import stats
 
-from hydra_node.evaluation.groups import Members
+from hydra_node.evaluation.groups import SliceRows
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict
 from hydra_node.evaluation.results import Slice, WordScore
 from hydra_node.evaluation.transcripts import count_word_errors, repeats_itself
@@ -114,7 +114,7 @@ def control_false_discoveries(metric: Metric, changes: Sequence[Change]) -> list
 
 def score_slices(
     metric: Metric,
-    parts: Sequence[Members],
+    parts: Sequence[SliceRows],
     predictions: Sequence[Prediction],
     reference: Sequence[Prediction] = (),
     *,
@@ -122,10 +122,10 @@ def score_slices(
 ) -> list[Slice]:
     """Return the score of each part, of which the first has all rows, with its change from any `reference`."""
 
-    def within(part: Members, scored: Sequence[Prediction]) -> list[Prediction]:
+    def within(part: SliceRows, scored: Sequence[Prediction]) -> list[Prediction]:
         return [scored[row] for row in part.rows]
 
-    def score_words(part: Members, scored: Sequence[Prediction]) -> WordScore | None:
+    def score_words(part: SliceRows, scored: Sequence[Prediction]) -> WordScore | None:
         if metric is not Metric.CHARACTER_ERROR or not scored:
             return None
         texts = [(each.truth, each.answer) for each in within(part, scored)]

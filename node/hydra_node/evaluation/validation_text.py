@@ -53,7 +53,7 @@ def describe_point(curve: ValidationCurve, point: CurvePoint) -> str:
     return text if metric is Metric.LOSS else f"{text}, loss {point.loss:.4f}"
 
 
-def announce(curve: ValidationCurve, point: CurvePoint, job: int | None) -> Validated:
+def validation_event(curve: ValidationCurve, point: CurvePoint, job: int | None) -> Validated:
     """Return the event for one point of a curve."""
     text = f"step {point.step:,}: {describe_point(curve, point)}"
     if curve.baseline:
@@ -97,7 +97,7 @@ def describe_assessment(assessment: Assessment) -> list[str]:
     baseline = assessment.baseline
     change = assessment.change
     voices = f" of {pluralize(assessment.speakers, 'speaker')} whom it has not heard" if assessment.speakers else ""
-    lines = [conclude(assessment), f"trained model: {metric} {assessment.trained.format(metric)}{voices}"]
+    lines = [describe_conclusion(assessment), f"trained model: {metric} {assessment.trained.format(metric)}{voices}"]
     reference = "baseline" if baseline else "untrained model"
     lines.append(f"{reference} on the same rows: {metric} {metric.format_value(change.reference.value)}")
     if assessment.voices:
@@ -137,7 +137,7 @@ def _describe_voices(voices: list[Slice], origin: str) -> list[str]:
     return lines
 
 
-def conclude(assessment: Assessment) -> str:
+def describe_conclusion(assessment: Assessment) -> str:
     """Return one sentence on how the trained model compares with what is free, and on which of them is exported."""
     baseline = assessment.baseline
     change = assessment.change

@@ -42,7 +42,7 @@ def main() -> None:
     handler = RotatingFileHandler(folder.log_file, maxBytes=supervisor.MAX_LOG_BYTES, backupCount=1, encoding="utf-8")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler])
     logging.getLogger("hydra_node").setLevel(logging.INFO)
-    processes.protect_descendants()
+    processes.disable_imports_from_cwd()
     processes.allow_many_open_files()
     sys.setswitchinterval(SWITCH_SECONDS)
     with only_one:

@@ -68,7 +68,7 @@ def members_route(host_key: bytes, port: int) -> web.RouteDef:
             with await tcp.connected_socket(LOOPBACK, port) as stream:
                 await asyncio.get_running_loop().sock_sendall(stream, subnet.encode().ljust(SUBNET_BYTES))
                 await response.prepare(request)
-                await websocket.carry(response, stream)
+                await websocket.forward_stream(response, stream)
         except OSError:  # the host is stopping, or the caller has hung up
             raise web.HTTPServiceUnavailable from None
         # An orderly close would wait for the caller, who could pile up connections by never answering.

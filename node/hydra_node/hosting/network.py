@@ -524,7 +524,7 @@ class HostedNetwork:
         entry.install(self._command())
         if autostart.has_systemd():
             when = (
-                "at boot" if autostart.run_without_login() else "at login (for boot: sudo loginctl enable-linger $USER)"
+                "at boot" if autostart.enable_lingering() else "at login (for boot: sudo loginctl enable-linger $USER)"
             )
         elif autostart.has_desktop():
             when = "at login"

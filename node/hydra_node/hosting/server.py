@@ -148,7 +148,7 @@ class RunningHost:
         is_hidden = is_loopback(self._node.host)
         while True:
             own_host = default_route_host()
-            announcing = mdns.announcing(self._node.identity.private_key(), own_host, self._options.port)
+            announcing = mdns.announce_host(self._node.identity.private_key(), own_host, self._options.port)
             async with contextlib.nullcontext() if is_hidden else announcing, in_background(self._survey()):
                 while default_route_host() == own_host:  # noqa: ASYNC110  no portable event tells of a new address
                     await asyncio.sleep(ADDRESS_CHECK_SECONDS)

@@ -220,7 +220,7 @@ def _round_up(number: int, *, step: int, digits: int) -> int:
 def _costs(batches: Indices, chosen: Sequence[Bucket], candidates: Sequence[Bucket]) -> NDArray[np.float64]:
     """Return the total cost of all batches if each candidate in turn joins the chosen buckets, of shape (candidates,).
 
-    This is the minimum that `manifest.cut` finds, for all batches and candidates at once.
+    This is the minimum that `manifest.split_into_micro_batches` finds, for all batches and candidates at once.
     """
     count, size = batches.shape
     lengths, rows, costs = np.array([(each.length, each.rows, each.cost) for each in candidates], np.int32).T

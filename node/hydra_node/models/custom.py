@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
-from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.preservation import preserve_module
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.fidelity.layer_checks import refuse_gradient_hooks
 from hydra_node.datasets.columns import Row
@@ -220,7 +220,7 @@ def _reads_outside_weights(losses: Tensor, module: nn.Module) -> bool:
 
 def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: int) -> None:
     try:
-        with torch.enable_grad(), preserved(module):
+        with torch.enable_grad(), preserve_module(module):
             module.eval().requires_grad_(False)  # so that no activations are kept
             result = loss(module, batch)
     except (LookupError, RuntimeError) as error:

@@ -104,11 +104,11 @@ def explain_unsupported_model(drafted: Draft) -> Iterator[None]:
     if not isinstance(drafted.recipe, TransformersRecipe):
         yield
         return
-    from hydra_node.compute.pretrained import library_errors  # importing transformers takes seconds
+    from hydra_node.compute.pretrained import translate_library_errors  # importing transformers takes seconds
 
     model: Any = drafted.module
     try:
-        with library_errors("run it"):
+        with translate_library_errors("run it"):
             yield
     except UntrainedStatisticsError:
         raise  # its remedy needs no change to the code

@@ -16,13 +16,13 @@ import torch
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.manifest import MicroBatch, cut
+from hydra_node.compute.engine.manifest import MicroBatch, split_into_micro_batches
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.exact.weights import Frozen
-from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, comparing
+from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, compare_with_torch
 from hydra_node.compute.fidelity.layer_checks import check_frozen_statistics
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import Notice, Topic
@@ -107,7 +107,7 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     frozen = _with_own_weights(program, drafted)
     release_freed_memory()
     trainable = program.unflatten(program.read_parameters(), "state/")
-    with comparing(drafted.module, drafted.loss, graphs) as comparison:
+    with compare_with_torch(drafted.module, drafted.loss, graphs) as comparison:
         distance = comparison.distance(exact, parts)
         if isinstance(drafted.recipe, ModuleRecipe):
             _look_for_rare_faults(comparison, drafted, program, train)
@@ -211,7 +211,7 @@ def _choose_samples(program: Program, train: SampleSource) -> Samples:
     size = program.manifest.micro_batch
     affordable = min(CANDIDATES, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
     candidates = _by_length(train.draw_first(program.spec, size * max(2, affordable // size)))
-    micro_batches = list(cut(program.manifest.buckets, candidates.lengths_or_zeros()))
+    micro_batches = list(split_into_micro_batches(program.manifest.buckets, candidates.lengths_or_zeros()))
     buckets = [bucket.length for bucket, _ in micro_batches]
     rows = [np.arange(part.start, part.stop) for _, part in micro_batches]
 
@@ -236,7 +236,7 @@ def _operations(program: Program, samples: int, bucket: int) -> float:
 
 def _with_own_weights(program: Program, drafted: Draft) -> dict[str, Frozen]:
     """Return the frozen inputs of a program's graphs, with the module's weights in place of the stored ones."""
-    _, weights = tracing.state(drafted.module)
+    _, weights = tracing.state_arrays(drafted.module)
     return program.read_frozen() | weights
 
 

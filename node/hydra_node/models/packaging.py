@@ -12,7 +12,7 @@ from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.program import SCORES, Counts, Graphs, write_program
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
-from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.preservation import preserve_module
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.memory_plan import Budget, MemoryPlan, candidate_plans, first_fitting_plan
@@ -80,7 +80,7 @@ def trace(module: nn.Module, loss: tracing.Loss, feeds: Sequence[Feed], buckets:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
         UnsupportedModelError: The module has nothing to train.
     """
-    trainable, frozen = tracing.state(module)
+    trainable, frozen = tracing.state_arrays(module)
     if not trainable:
         raise UnsupportedModelError("the model has no parameter that requires grad", remedy="unfreeze some layers")
     graphs = {}
@@ -101,7 +101,7 @@ def _trace_bucket(module: nn.Module, loss: tracing.Loss, batch: tracing.Batch) -
         return tracing.named_scores(loss(model, inputs), SCORES)
 
     gradient = tracing.trace_gradient(module, loss, batch)
-    with preserved(module):
+    with preserve_module(module):
         module.eval()
         return gradient, tracing.trace_forward(module, scores, batch)
 

@@ -23,9 +23,9 @@ from hydra_node.models.recipe import (
     decode_recipe,
 )
 from hydra_node.system import extras, filesystem
-from hydra_node.system.allocator import collecting_rarely
-from hydra_node.system.sandbox.confinement import Grant
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once, start_in_advance
+from hydra_node.system.allocator import infrequent_garbage_collection
+from hydra_node.system.sandbox.confinement import SandboxGrant
+from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once, start_in_advance
 
 REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
 _REBUILDING_BYTES = 3 * 10**9  # for the libraries
@@ -72,7 +72,7 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
 def _rebuild_in(
     folder: Path, program: Program, parameters: Vector, recipe: TransformersRecipe, *, is_own: bool
 ) -> None:
-    grant = Grant(folder=folder)
+    grant = SandboxGrant(folder=folder)
     if not is_own and extras.installed(extras.Extra.SPONSOR):  # the imports take as long as all the rest
         start_in_advance(grant, __name__, "hydra_node.models.huggingface.rebuilding", "transformers.modeling_utils")
     files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
@@ -86,7 +86,7 @@ def _rebuild_in(
     limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
     try:
         call_once(rebuild, limits, grant)
-    except CouldNotCheckError as error:
+    except SandboxFailedError as error:
         raise UnsupportedModelError(
             f"cannot rebuild the model from its sponsor's files: {error.what}",
             remedy="if you trust the sponsor, try again on a larger or less busy machine",
@@ -96,7 +96,7 @@ def _rebuild_in(
 def _rebuild(
     recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str, *, is_own: bool = False
 ) -> None:
-    with collecting_rarely():
+    with infrequent_garbage_collection():
         from hydra_node.models.huggingface.rebuilding import save_transformers  # only the sandbox imports transformers
 
         save_transformers(recipe, files, Path(tensors), Path(folder), is_own=is_own)

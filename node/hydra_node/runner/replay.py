@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
-from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, length
+from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, count_positions
 from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
 from hydra_node.compute.engine.contribution import attachment, contribution
 from hydra_node.compute.engine.model import Gradient, Model
@@ -106,7 +106,7 @@ def replay_contribution(
 def false_sample_counts(record: StepRecord) -> dict[str, Offense]:
     """Return the contributors that claim other samples than they were assigned. That takes no computation."""
     claims = zip(record.contributors, record.samples, strict=True)
-    return {peer: Offense.SAMPLES for peer, count in claims if count != length(record.ranges.get(peer, ()))}
+    return {peer: Offense.SAMPLES for peer, count in claims if count != count_positions(record.ranges.get(peer, ()))}
 
 
 def sampler_after(spec: EngineSpec, state: TrainState, record: StepRecord) -> SamplerState:

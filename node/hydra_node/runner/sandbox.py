@@ -22,12 +22,12 @@ from typing import Self, TypeVar
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.compute.engine.manifest import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.model import Gradient, Model, spare_memory
+from hydra_node.compute.engine.precompile import compile_kernels
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU, cancellation_check
-from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, with_links
+from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, max_stored_bytes
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import CACHE_BYTES
@@ -38,11 +38,11 @@ from hydra_node.runner import sandboxed
 from hydra_node.runner.sandboxed import JobSummary
 from hydra_node.system import allocator
 from hydra_node.system.sandbox import wire
-from hydra_node.system.sandbox.confinement import Grant, Reach
+from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.process import (
     CallLimits,
-    CouldNotCheckError,
     LimitExceededError,
+    SandboxFailedError,
     SandboxProcess,
     TimeBasis,
 )
@@ -164,7 +164,7 @@ class JobSandbox:
         self.cpu_seconds = 0.0
         self.is_closed = False
         self._job: _Job | None = None
-        self._reach = Reach.CPU
+        self._reach = DeviceAccess.CPU
         self._child: SandboxProcess | None = None
         self._allowance: Allowance | None = None  # set once the child has loaded the job
         self._turn = threading.RLock()
@@ -183,7 +183,7 @@ class JobSandbox:
 
         Raises:
             RunawayJobError: The job should be dropped.
-            CouldNotCheckError: This machine cannot run any sandbox at present.
+            SandboxFailedError: This machine cannot run any sandbox at present.
             InsufficientMemoryError: What is counted for it is not available.
             HydraError: An input is invalid or unavailable, or this machine's arithmetic is wrong.
         """
@@ -195,7 +195,7 @@ class JobSandbox:
             if self._job is None:
                 size = input_bytes(ipfs, spec)
                 # The limit of `pin_inputs`, for a dataset that is not pinned but fetched as the child reads it.
-                blocks = BlockService(ipfs, max_bytes=with_links(size, roots=2))
+                blocks = BlockService(ipfs, max_bytes=max_stored_bytes(size, roots=2))
                 blocks.allow(spec.program, spec.dataset)
                 self._job = _Job(blocks, spec, size, worker)
             summary = self._retry(lambda _job, allowance: allowance.summary)
@@ -281,7 +281,7 @@ class JobSandbox:
                     # One thread in a new child, which measures the CPU again, rules these out.
                     job.has_overrun = job.is_on_fallback = True
                     _log.warning("the job exceeded its limits (%s); continuing on one CPU thread", error.what)
-                except CouldNotCheckError as error:
+                except SandboxFailedError as error:
                     crashes += 1
                     if crashes == MAX_CRASHES:
                         self._rule_out_machine()
@@ -290,22 +290,22 @@ class JobSandbox:
                     _log.warning("replacing the job's sandbox, because %s", error.what)
 
     def _rule_out_machine(self) -> None:
-        """Raise CouldNotCheckError if a child fails even without the job.
+        """Raise SandboxFailedError if a child fails even without the job.
 
         Dropping a job is final, but no child survives while the system shuts down or Hydra is being upgraded.
         """
         try:
             self._check_machine()
-        except CouldNotCheckError as error:
+        except SandboxFailedError as error:
             what = f"this machine cannot run a sandbox: {error.what}"
-            raise CouldNotCheckError(what, remedy="free memory, or restart Hydra") from error
+            raise SandboxFailedError(what, remedy="free memory, or restart Hydra") from error
         finally:
             self._kill()
 
     def _load(self, job: _Job) -> Allowance:
         worker = replace(job.worker, device=CPU, threads=1) if job.is_on_fallback else job.worker
         self._kill()  # a child from a failed attempt may be confined for another device
-        self._reach = Reach.of(worker.device)
+        self._reach = DeviceAccess.of(worker.device)
         speed = self._check_machine()
         summary = self._ask(partial(sandboxed.open_job, job.spec), _limits(job))
 
@@ -334,7 +334,7 @@ class JobSandbox:
         started = child.cpu_time.total
         try:
             outcome = child.ask(call, limits)
-        except CouldNotCheckError:
+        except SandboxFailedError:
             self._kill()
             if self.is_closed:
                 raise CancelledError from None
@@ -350,7 +350,7 @@ class JobSandbox:
             if self.is_closed:
                 raise CancelledError
             if self._child is None:
-                grant = Grant(self._reach, serve=self._serve, kernels=compile_kernels)
+                grant = SandboxGrant(self._reach, serve=self._serve, kernels=compile_kernels)
                 self._child = SandboxProcess.start(grant, sandboxed.__name__)
             return self._child
 

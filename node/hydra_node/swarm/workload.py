@@ -21,8 +21,8 @@ from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution, StepConstraints
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Indices
-from hydra_node.compute.data.sampler_state import InvalidPlanError, RetryRange, SamplerState, length
-from hydra_node.compute.engine.shares import Planner
+from hydra_node.compute.data.sampler_state import InvalidPlanError, RetryRange, SamplerState, count_positions
+from hydra_node.compute.engine.shares import SamplePlanner
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm import update
@@ -73,7 +73,7 @@ class LoopWorkload:
         self._me = me
         self._senders = senders
         self._global_batch = model.job.global_batch
-        self._planner = Planner(model.job.shares, self._global_batch)
+        self._planner = SamplePlanner(model.job.shares, self._global_batch)
         self._partial: tuple[int, torch.Tensor] | None = None  # the samples of an incomplete batch, and their sum
         self._requests: SimpleQueue[Callable[[], None] | LocalBatch | None] = SimpleQueue()
         self._ended = False
@@ -139,12 +139,12 @@ class LoopWorkload:
         if not ranges:
             return Contribution(self._model.layout.zeros(), 0, Telemetry(0, 0.0))
         if step == 0:
-            return Contribution(await self._defer(self._model.values), length(ranges), Telemetry(0, 0.0))
+            return Contribution(await self._defer(self._model.values), count_positions(ranges), Telemetry(0, 0.0))
         if not self.sampler_state.is_pending(ranges, self._global_batch):
             raise InvalidPlanError(f"step {step} assigns unavailable ranges {ranges[:4]}", expected="pending positions")
         if self._model.job.private_data:
             start = self.sampler_state.credited.get(self._me, 0)
-            ranges = ((start, start + length(ranges)),)
+            ranges = ((start, start + count_positions(ranges)),)
         first = self._model.job.start_step * self._model.job.global_batch
         local_batch = LocalBatch(first + np.concatenate([np.arange(start, stop) for start, stop in ranges]))
         self._requests.put(local_batch)

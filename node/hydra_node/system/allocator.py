@@ -39,7 +39,7 @@ def release_freed_memory() -> None:
 
 
 @contextlib.contextmanager
-def collecting_rarely() -> Iterator[None]:
+def infrequent_garbage_collection() -> Iterator[None]:
     """Look for reference cycles less often while work creates many lasting objects, as imports and traces do.
 
     At the usual rate, Python scans all of torch and transformers again and again, for a sixth of the time.

@@ -51,7 +51,7 @@ def has_systemd() -> bool:
     return Path("/run/systemd/system").is_dir()
 
 
-def run_without_login() -> bool:
+def enable_lingering() -> bool:
     """Ask systemd to run this user's services from boot to shutdown, and return whether it has agreed."""
     program = shutil.which("loginctl")
     if program is None:

@@ -1,8 +1,8 @@
-"""The optional parts of an installation, and the error that says how to add one.
+"""The optional dependencies of Hydra (pip "extras"), and the error that tells a user how to install one.
 
 The base installation trains, contributes data, holds a wallet, runs a node and hosts a network. Other roles need an
-extra in pyproject.toml. An entry point runs inside `explained`, which covers every import below it. Work that would
-reach such an import only after it has paid, or only in a child process, calls `require` first.
+extra from pyproject.toml. An entry point runs inside `explain_missing_imports`, which covers every import below it.
+Code that would reach such an import only after it has spent tokens, or only in a child process, calls `require` first.
 """
 
 import importlib.util
@@ -59,7 +59,7 @@ def require(*extras: Extra | str) -> None:
 
 
 @contextmanager
-def explained() -> Iterator[None]:
+def explain_missing_imports() -> Iterator[None]:
     """Turn the failed import of an extra's library into a HydraError that says how to install it."""
     try:
         yield

@@ -22,13 +22,13 @@ def is_portable(name: str) -> bool:
     return _OFFENDING.search(name) is None
 
 
-def stored(name: str) -> str:
+def escape(name: str) -> str:
     """Return the name under which this system can store one part of a path. `.` and `..` keep their meaning."""
     if sys.platform != "win32" or name in (".", ".."):
         return name
     return _OFFENDING.sub(lambda found: chr(_PRIVATE_USE + ord(found[0])), name)
 
 
-def original(name: str) -> str:
-    """Return the original name of a file, given the name that `stored` made of it."""
+def unescape(name: str) -> str:
+    """Return the original name of a file, given the name that `escape` made of it."""
     return name.translate(_ORIGINALS) if sys.platform == "win32" else name

@@ -226,18 +226,18 @@ def options_of(owner: type) -> Mapping[str, Option]:
     return {field.name: _read_annotation(owner, field) for field in dataclasses.fields(owner)}
 
 
-def flattened(owner: type) -> Iterator[Option]:
+def flatten_options(owner: type) -> Iterator[Option]:
     """Yield the fields of an `Options` class, with each section replaced by its own fields."""
     for option in options_of(owner).values():
         if option.is_section:
-            yield from flattened(option.kind)
+            yield from flatten_options(option.kind)
         else:
             yield option
 
 
 def python_names(owner: type) -> dict[str, str]:
     """Return the field behind each flag of an `Options` class, for `HydraError.respell`."""
-    return {option.flag: option.name for option in (*options_of(owner).values(), *flattened(owner))}
+    return {option.flag: option.name for option in (*options_of(owner).values(), *flatten_options(owner))}
 
 
 def require_type(name: str, value: object, annotation: Any) -> None:

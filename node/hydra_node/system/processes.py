@@ -42,7 +42,7 @@ def python_command(*arguments: str) -> list[str]:
     return [sys.executable, "-P", *arguments]  # noqa: TID251  the only place that may name the interpreter
 
 
-def protect_descendants() -> None:
+def disable_imports_from_cwd() -> None:
     """Apply the same rule to processes whose command line a library builds, such as `multiprocessing`'s helpers."""
     os.environ["PYTHONSAFEPATH"] = "1"
     # Windows would otherwise prefer a program in the current directory to one on PATH.

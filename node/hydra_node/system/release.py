@@ -39,7 +39,7 @@ def is_older(release: str) -> bool:
     return theirs is not None and ours is not None and theirs < ours
 
 
-def mismatch(subject: str, release: str, *, owner: str = "its operator") -> OtherReleaseError:
+def mismatch_error(subject: str, release: str, *, owner: str = "its operator") -> OtherReleaseError:
     """Return the error that names both releases and says who must upgrade.
 
     Args:

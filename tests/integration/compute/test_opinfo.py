@@ -87,7 +87,7 @@ def judge(info, sample):
         return "refused"
     if "key" in graph.inputs:
         return "random"
-    trainable, frozen = tracing.state(call)
+    trainable, frozen = tracing.state_arrays(call)
     executor = backends.executor(frozen | constants)
     if any(node.operator is Operator.MATMUL for node in graph.nodes):
         # A tolerance that allowed for 12-bit operands would hide a wrong lowering.

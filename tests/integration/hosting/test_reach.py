@@ -265,9 +265,11 @@ def test_forged_and_replayed_answers_neither_mislead_nor_block_a_search(switch: 
         with switch.joined(ANN):
             assert mdns.search(identity.public_key) == []
             # Bob's computer has got the host's earlier address, and repeats what the host has said there.
-            stack.enter_context(replaying.entered(mdns.announcing(identity.private_key(), switch.address(BOB), 8490)))
             stack.enter_context(
-                on_the_host.entered(mdns.announcing(identity.private_key(), switch.address(HOST), 8490))
+                replaying.entered(mdns.announce_host(identity.private_key(), switch.address(BOB), 8490))
+            )
+            stack.enter_context(
+                on_the_host.entered(mdns.announce_host(identity.private_key(), switch.address(HOST), 8490))
             )
             both = {(switch.address(BOB), 8490), (switch.address(HOST), 8490)}
             eventually(lambda: set(mdns.search(identity.public_key)) == both, "true address", 30)

@@ -25,7 +25,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.trainer.selection import JOB_FAULTS
 from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from tests.support import sandbox as hostile
 from tests.support.ipfs.server import serving
 from tests.support.training.in_process_swarm import one_step
@@ -187,5 +187,5 @@ def test_a_machine_that_can_start_no_child_does_not_blame_the_job(
 ) -> None:
     (tmp_path / "sitecustomize.py").write_bytes(b"import os; os._exit(1)")
     monkeypatch.syspath_prepend(tmp_path)
-    with pytest.raises(CouldNotCheckError, match="this machine"):
+    with pytest.raises(SandboxFailedError, match="this machine"):
         sandbox.open(ipfs, program.spec, WorkerOptions())

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.rewards import RewardTree
-from hydra_node.compute.inputs import with_links
+from hydra_node.compute.inputs import max_stored_bytes
 from hydra_node.datasets import campaign_manifest, items, sharded
 from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin
 from hydra_node.ipfs.blockstore import tags
@@ -70,7 +70,7 @@ async def test_the_largest_manifest_and_its_lineage_are_fetched_within_their_siz
 
     def pin(cid: Cid) -> sharded.DatasetReader:
         dataset = sharded.open_dataset(trainer.ipfs, cid)
-        trainer.ipfs.pin(cid, max_bytes=with_links(dataset.nbytes, roots=0) + sponsor.store.size(cid))
+        trainer.ipfs.pin(cid, max_bytes=max_stored_bytes(dataset.nbytes, roots=0) + sponsor.store.size(cid))
         return dataset
 
     def copy() -> Cid:

@@ -18,7 +18,7 @@ from torch.utils.data import DataLoader, IterableDataset, TensorDataset, Weighte
 from hydra_node import Swarm
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.engine.shares import Planner
+from hydra_node.compute.engine.shares import SamplePlanner
 from hydra_node.swarm import network
 from hydra_node.swarm.errors import CallOrderError, SetupMismatchError, UnsupportedLoopError
 from hydra_node.swarm.network import LocalCheckpoint
@@ -39,10 +39,10 @@ class Samples(IterableDataset[Any]):
 
 @pytest.fixture
 def unequal_shares(monkeypatch: pytest.MonkeyPatch) -> None:
-    def plan(planner: Planner, state: Any, members: tuple[str, ...], _: object) -> Any:
+    def plan(planner: SamplePlanner, state: Any, members: tuple[str, ...], _: object) -> Any:
         return state.plan(dict.fromkeys(members[1:], 5) | {members[0]: planner._batch.total - 5 * len(members[1:])})
 
-    monkeypatch.setattr(Planner, "plan", plan)
+    monkeypatch.setattr(SamplePlanner, "plan", plan)
 
 
 def global_batches(data: Any) -> list[list[Any]]:

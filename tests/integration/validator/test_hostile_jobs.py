@@ -20,7 +20,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.submit import prepare_items
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, VoteInputs
 from tests.support.chain.committee import form_committee, skip_time
@@ -147,5 +147,5 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
         # If the others could check them, this validator has no opinion, and does not vote against them.
         for included in (b"\x03", b"\x05"):
             by_others = VoteInputs(opened, 1, 1, ((1, included + held[1:]),))
-            with pytest.raises(CouldNotCheckError):
+            with pytest.raises(SandboxFailedError):
                 await judge.check(ProposedResult(by_others, result), NEVER)

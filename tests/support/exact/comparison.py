@@ -22,7 +22,7 @@ def run_everywhere(graph, inputs, frozen=None):
 def exact_gradient(module, loss, batch, run=run_everywhere):
     """Return the sum of the losses, and its gradient as one vector."""
     graph, constants = tracing.trace_gradient(module, loss, batch)
-    trainable, frozen = tracing.state(module)
+    trainable, frozen = tracing.state_arrays(module)
     samples = len(next(iter(batch.values())))
     inputs = {f"batch/{name}": to_array(tensor) for name, tensor in batch.items()}
     inputs |= {"weight": np.ones(samples, np.float32), "key": np.arange(samples, dtype=np.int32)}

@@ -71,7 +71,7 @@ def trace_program(
         evaluation = tracing.trace_forward(module.eval(), loss, batch)
         graphs[bucket] = Graphs(gradient.graph, evaluation.graph)
         constants |= gradient.constants | evaluation.constants
-    trainable, frozen = tracing.state(module)
+    trainable, frozen = tracing.state_arrays(module)
     with tempfile.TemporaryDirectory() as folder:
         counts = write_program(
             Path(folder),

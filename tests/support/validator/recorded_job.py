@@ -55,7 +55,7 @@ class RecordedJob:
         services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api, fetch=AsyncMock())
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
         self.job = TrainingJob(
-            JOB_ID, spec_of(published), published, TrainingTerms(RATE, 1000, 8, 2, seats=64), DATA, DATA.head(0)
+            JOB_ID, spec_of(published), published, TrainingTerms(RATE, 1000, 8, 2, seats=64), DATA, DATA.first(0)
         )
         self.model = FlatModel.of(self.job.program)
         self.resources = JobResources(services, JOB_ID, self.job.spec, self.job.terms, window=60)

@@ -10,9 +10,9 @@ import pytest
 from hydra_node.batching.packing import UNITS_PER_SAMPLE
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.sampler_state import SamplerState, length
+from hydra_node.compute.data.sampler_state import SamplerState, count_positions
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.shares import Planner, SampleCosts
+from hydra_node.compute.engine.shares import SampleCosts, SamplePlanner
 
 BATCH, STEPS, SETTLING_STEPS = 48, 50, 10
 EQUAL = {f"trainer{number}": 1.0 for number in range(16)}
@@ -34,7 +34,7 @@ class Outcome(NamedTuple):
 
 def run(policy: str, speeds: Mapping[str, float], *, knows_costs: bool = True) -> Outcome:
     costs = clip_costs()
-    planner = Planner(policy, BATCH, costs=costs if knows_costs else None)
+    planner = SamplePlanner(policy, BATCH, costs=costs if knows_costs else None)
     state, reports = SamplerState(), dict[str, Telemetry]()
     work = Counter[str]()
     longest = taken = ideal = 0.0
@@ -79,7 +79,7 @@ def test_a_machine_that_is_too_slow_for_any_clip_still_gets_turns() -> None:
 
 
 def test_the_turns_of_a_machine_that_delays_every_step_back_off() -> None:
-    planner, speeds = Planner("waterfill", 16, costs=clip_costs()), {"fast": 1.0, "slow": 0.002}
+    planner, speeds = SamplePlanner("waterfill", 16, costs=clip_costs()), {"fast": 1.0, "slow": 0.002}
     state, reports, turns = SamplerState(), dict[str, Telemetry](), 0
     for _ in range(64):
         plan = planner.plan(state, tuple(speeds), reports)
@@ -91,10 +91,10 @@ def test_the_turns_of_a_machine_that_delays_every_step_back_off() -> None:
 
 
 def test_another_trainer_gets_the_samples_that_one_has_missed() -> None:
-    planner, members = Planner("equal", 8, costs=clip_costs()), ("steady", "late")
+    planner, members = SamplePlanner("equal", 8, costs=clip_costs()), ("steady", "late")
     state = SamplerState()
     for _ in range(10):
         plan = planner.plan(state, members, {})
-        assert sum(map(length, plan.values())) == 8
+        assert sum(map(count_positions, plan.values())) == 8
         state = state.after(plan, ["steady"], 8)
     assert not state.skipped

@@ -9,8 +9,8 @@ from hydra_node.evaluation.metrics import Estimate, Metric, Prediction, Verdict,
 from hydra_node.evaluation.results import Assessment, Baseline, Validation
 from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.evaluation.validation_text import (
-    conclude,
     describe_assessment,
+    describe_conclusion,
     describe_examples,
     warn_of_strong_baseline,
 )
@@ -42,7 +42,9 @@ def duel(rows: int, wins: int, losses: int, *, is_named: bool = False) -> Assess
 def test_a_lead_of_three_rows_in_twenty_is_no_win() -> None:
     found = duel(20, wins=4, losses=1)
     assert found.exports_baseline and found.change.verdict is Verdict.WITHIN_CHANCE
-    assert "better" not in conclude(found) and "the baseline is the safer choice, and is exported" in conclude(found)
+    assert "better" not in describe_conclusion(
+        found
+    ) and "the baseline is the safer choice, and is exported" in describe_conclusion(found)
 
 
 @pytest.mark.parametrize(
@@ -65,7 +67,8 @@ def test_a_named_model_is_exported_with_the_same_sentence() -> None:
     assert default.exports_baseline and not named.exports_baseline
     opening = "the trained model is worse than the baseline (character n-grams): -18.0 points"
     assert all(
-        conclude(each).startswith(opening) and "the baseline wins" in conclude(each) for each in (named, default)
+        describe_conclusion(each).startswith(opening) and "the baseline wins" in describe_conclusion(each)
+        for each in (named, default)
     )
 
 
@@ -79,7 +82,7 @@ def test_one_answer_for_everything_is_a_failure_however_accurate(has_free_failed
         else [predict_label(("common", "rare")[row > 84], truths[row]) for row in range(100)]
     )
     found = assess(Metric.ACCURACY, validation(has_failed=has_free_failed), constant, guesses)
-    assert found and found.has_failed and conclude(found).startswith("FAILED")
+    assert found and found.has_failed and describe_conclusion(found).startswith("FAILED")
     assert found.exports_baseline or has_free_failed
 
 
@@ -95,7 +98,7 @@ def test_a_language_model_is_compared_with_the_untrained_one_and_both_are_quoted
     found = assess(Metric.BITS_PER_BYTE, Validation(), trained, untrained)
     assert found and not found.exports_baseline and not found.has_failed
     assert (found.trained.value, found.change.reference.value) == pytest.approx((2.1, 3.05))
-    assert "is better than the untrained model" in conclude(found)
+    assert "is better than the untrained model" in describe_conclusion(found)
     shown = "\n".join(describe_examples(found))
     assert "old" in shown and "new" in shown and "\x1b" not in shown
 
@@ -128,7 +131,7 @@ def test_rows_of_other_classes_expose_a_model_that_knows_only_the_held_out_one()
 def test_a_default_language_model_that_training_has_spoiled_is_exported_untrained() -> None:
     trained, untrained = ([Prediction(bits + row % 3, 10) for row in range(30)] for bits in (40, 30))
     found = assess(Metric.BITS_PER_BYTE, Validation(may_export_baseline=True), trained, untrained)
-    assert found and conclude(found).endswith("the untrained model wins, and is exported")
+    assert found and describe_conclusion(found).endswith("the untrained model wins, and is exported")
 
 
 def test_an_export_that_may_only_know_the_common_class_says_so() -> None:

@@ -46,7 +46,7 @@ def test_one_lucky_class_among_many_is_chance():
 def test_a_card_renders_no_markup_of_a_class():
     overall, *slices = summarize(["<img src=x>|\n# a"] * 10, [1] * 10)
     outcome = Outcome(job=1, model="job 1", test="t", metric=Metric.ACCURACY, overall=overall, slices=slices)
-    card = outcome_text.for_card(outcome)
+    card = outcome_text.format_for_card(outcome)
     assert "=<img" not in card and "\n# a" not in card and "| 10 | 100.0% | 72.2% to 100.0% |" in card
 
 
@@ -71,7 +71,7 @@ def test_warnings_for_the_model_card_quote_no_private_cell(tmp_path):
 
 
 def test_the_word_error_of_a_group_is_its_errors_over_its_words():
-    parts = groups.divide(range(4), [], [groups.by_name("speaker", "aabb")])
+    parts = groups.split_into_slices(range(4), [], [groups.by_name("speaker", "aabb")])
     predictions = [Prediction(errors, words) for errors, words in [(1, 1), (0, 9), (2, 4), (2, 6)]]
     slices = score_slices(Metric.WORD_ERROR, parts, predictions, [each._replace(total=1) for each in predictions])
     assert [each.score.value for each in slices] == pytest.approx([0.25, 0.1, 0.4])
@@ -79,6 +79,6 @@ def test_the_word_error_of_a_group_is_its_errors_over_its_words():
 
 
 def test_a_few_flawless_clips_give_no_interval():
-    parts = groups.divide(range(4), [], [])
+    parts = groups.split_into_slices(range(4), [], [])
     [overall] = score_slices(Metric.WORD_ERROR, parts, [Prediction(0, 1)] * 4)
     assert (overall.score.value, overall.score.high) == (0, None)

@@ -61,7 +61,7 @@ async def greeting_on(opened: aiohttp.ClientWebSocketResponse) -> handshake.Chal
     near, far = socket.socketpair()
     with far:
         far.setblocking(False)
-        async with asyncio.timeout(PATIENCE), in_background(websocket.carry(opened, far)):
+        async with asyncio.timeout(PATIENCE), in_background(websocket.forward_stream(opened, far)):
             tls = await TlsStream.connect(near, HOST.peer_id, relay=HOST.peer_id)
             challenge = await handshake.read(tls, handshake.Challenge)
             tls.abort()

@@ -7,7 +7,7 @@ import pytest
 from torch import nn
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.engine.manifest import Bucket, cut
+from hydra_node.compute.engine.manifest import Bucket, split_into_micro_batches
 from hydra_node.models.buckets import (
     FEW_BUCKETS,
     MANY_BUCKETS,
@@ -29,7 +29,11 @@ def choose(lengths, share=8, overhead=8, max_buckets=FEW_BUCKETS, max_rows=None)
 
 
 def computed_per_real_token(buckets: list[Bucket], lengths: np.ndarray, share: int) -> float:
-    used = [bucket for batch in np.sort(lengths.reshape(-1, share)) for bucket, _ in cut(buckets, batch)]
+    used = [
+        bucket
+        for batch in np.sort(lengths.reshape(-1, share))
+        for bucket, _ in split_into_micro_batches(buckets, batch)
+    ]
     return sum(bucket.rows * bucket.length for bucket in used) / lengths.sum()
 
 

@@ -14,8 +14,8 @@ import pytest
 
 from hydra_node.roles.participant import diagnostics
 from hydra_node.system.sandbox import confinement, landlock, parent, seccomp
-from hydra_node.system.sandbox.confinement import Grant, Reach
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, SandboxProcess, call_once
+from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
+from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, SandboxProcess, call_once
 from hydra_node.system.sandbox.scratch import Scratch
 from tests.support import escapes
 from tests.support import sandbox as hostile
@@ -40,9 +40,9 @@ def test_every_escape_works_without_confinement(targets: Targets) -> None:
     assert escapes.attempt(targets) == list(escapes.actions(targets))
 
 
-@pytest.mark.parametrize("reach", [Reach.CPU, Reach.OPENCL])
-def test_no_escape_works_in_a_sandbox(targets: Targets, reach: Reach) -> None:
-    assert call_once(partial(escapes.attempt, targets), AMPLE, Grant(reach)) == []
+@pytest.mark.parametrize("reach", [DeviceAccess.CPU, DeviceAccess.OPENCL])
+def test_no_escape_works_in_a_sandbox(targets: Targets, reach: DeviceAccess) -> None:
+    assert call_once(partial(escapes.attempt, targets), AMPLE, SandboxGrant(reach)) == []
 
 
 async def test_nor_in_an_early_thread_under_the_first_landlock(
@@ -75,8 +75,8 @@ def test_doctor_names_a_missing_layer_and_the_other_one_holds(
 
 
 async def test_a_process_that_a_driver_starts_ends_with_the_child() -> None:
-    assert "processes" in confinement.shortfall(Reach.OPENCL)
-    sandbox = Sandbox(Grant(Reach.OPENCL))
+    assert "processes" in confinement.confinement_warning(DeviceAccess.OPENCL)
+    sandbox = Sandbox(SandboxGrant(DeviceAccess.OPENCL))
     started = await sandbox.call(partial(escapes.fork), AMPLE)
     sandbox.close(reuse=False)
 
@@ -89,9 +89,9 @@ async def test_a_process_that_a_driver_starts_ends_with_the_child() -> None:
 
 
 async def test_two_jobs_share_neither_a_child_nor_a_cache() -> None:
-    with Sandbox(Grant(serve=bytes.upper)) as first:
+    with Sandbox(SandboxGrant(serve=bytes.upper)) as first:
         cache = (await first.call(partial(hostile.environment), AMPLE))["NUMBA_CACHE_DIR"]
-    with Sandbox(Grant(serve=bytes.lower)) as second, pytest.raises(CouldNotCheckError, match="PermissionError"):
+    with Sandbox(SandboxGrant(serve=bytes.lower)) as second, pytest.raises(SandboxFailedError, match="PermissionError"):
         await second.call(partial(hostile.hang_after_creating, f"{cache}/kernel"), AMPLE)
 
 
@@ -103,14 +103,14 @@ def test_a_child_has_only_pipes_and_can_be_killed_while_its_parent_serves_it() -
         released.wait()
         return query
 
-    child = SandboxProcess.start(Grant(serve=serve))
+    child = SandboxProcess.start(SandboxGrant(serve=serve))
     with ThreadPoolExecutor(1) as thread:
         asking = thread.submit(child.ask, partial(parent.ask, b"block"), AMPLE)
         assert asked.wait(AMPLE.seconds)
         opened = [str(each.readlink()) for each in Path(f"/proc/{child.process.pid}/fd").iterdir()]
         child.kill()
         released.set()
-        assert isinstance(asking.exception(), CouldNotCheckError)
+        assert isinstance(asking.exception(), SandboxFailedError)
     assert all(name.startswith(("pipe:", "/proc/")) for name in opened), opened
 
 

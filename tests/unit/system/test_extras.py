@@ -74,7 +74,7 @@ def test_a_folder_with_the_name_of_a_library_does_not_count(tmp_path: Path, monk
 
 @pytest.mark.parametrize("name", ["mistyped", "torch.removed"])
 def test_other_failed_imports_keep_their_traceback(name: str) -> None:
-    with pytest.raises(ModuleNotFoundError), extras.explained():
+    with pytest.raises(ModuleNotFoundError), extras.explain_missing_imports():
         raise ModuleNotFoundError(name=name)
 
 

@@ -20,7 +20,7 @@ def _this_release(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_a_mismatch_says_who_must_upgrade(theirs: str, words: str) -> None:
-    assert words in str(release.mismatch("this network", theirs, owner="the host"))
+    assert words in str(release.mismatch_error("this network", theirs, owner="the host"))
 
 
 def test_only_the_first_two_numbers_must_agree() -> None:
@@ -29,4 +29,4 @@ def test_only_the_first_two_numbers_must_agree() -> None:
 
 
 def test_a_stranger_cannot_put_words_into_the_message() -> None:
-    assert "evil" not in str(release.mismatch("a peer", "1.0 from https://evil.example"))
+    assert "evil" not in str(release.mismatch_error("a peer", "1.0 from https://evil.example"))

@@ -16,8 +16,8 @@ import pytest
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.system.processes import python_command, spawn
 from hydra_node.system.sandbox import process, wire
-from hydra_node.system.sandbox.confinement import NOTHING, Grant
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, TimeBasis
+from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
+from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, TimeBasis
 from tests.support import sandbox as hostile
 from tests.support.paths import ROOT
 from tests.support.systems import not_under_wine
@@ -45,7 +45,7 @@ def spare_the_warm_children(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_a_failure_ends_the_child(function: Callable[[], object], limits: CallLimits, reason: str) -> None:
     with Sandbox() as sandbox:
         child = await sandbox.call(partial(hostile.process_id), AMPLE)
-        with pytest.raises(CouldNotCheckError, match=reason):
+        with pytest.raises(SandboxFailedError, match=reason):
             await sandbox.call(partial(function), limits)
         assert not psutil.pid_exists(child)
 
@@ -58,11 +58,11 @@ async def test_an_idle_child_ends_by_itself(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_a_verdict_keeps_the_child_and_canceling_replaces_it(tmp_path: Path) -> None:
-    with Sandbox(Grant(folder=tmp_path)) as sandbox:
+    with Sandbox(SandboxGrant(folder=tmp_path)) as sandbox:
         child = await sandbox.call(partial(hostile.process_id), AMPLE)
         with pytest.raises(UnsupportedModelError, match="too odd; choose another"):
             await sandbox.call(partial(hostile.reject, "too odd"), AMPLE)
-    with Sandbox(Grant(folder=tmp_path)) as sandbox:
+    with Sandbox(SandboxGrant(folder=tmp_path)) as sandbox:
         assert await sandbox.call(partial(hostile.process_id), AMPLE) == child
         hanging = asyncio.create_task(sandbox.call(partial(hostile.hang_after_creating, str(tmp_path / "x")), AMPLE))
         await eventually((tmp_path / "x").exists, "the hang")
@@ -74,7 +74,7 @@ async def test_a_verdict_keeps_the_child_and_canceling_replaces_it(tmp_path: Pat
 def test_at_most_one_child_starts_in_advance_and_it_takes_the_next_call() -> None:
     before = set(psutil.Process().children())
     for _ in range(2):
-        process.start_in_advance(NOTHING, hostile.__name__)
+        process.start_in_advance(EMPTY_GRANT, hostile.__name__)
     [started] = set(psutil.Process().children()) - before
     process.call_once(partial(hostile.process_id), AMPLE)
     assert not started.is_running()
@@ -93,7 +93,7 @@ async def test_waiting_uses_up_no_cpu_time_but_cannot_last_forever(monkeypatch: 
         await sandbox.call(partial(hostile.process_id), AMPLE)
         await sandbox.call(partial(hostile.sleep, 0.4), limits)
         monkeypatch.setattr(process, "STUCK_SECONDS", 0.1)
-        with pytest.raises(CouldNotCheckError, match="did nothing"):
+        with pytest.raises(SandboxFailedError, match="did nothing"):
             await sandbox.call(partial(hostile.sleep, 300), limits)
 
 
@@ -124,9 +124,9 @@ async def test_a_hung_child_dies_with_its_killed_parent(tmp_path: Path) -> None:
     program = f"""
 import functools, pathlib, sys
 sys.path.append({str(ROOT)!r})
-from hydra_node.system.sandbox.process import CallLimits, Grant, call_once
+from hydra_node.system.sandbox.process import CallLimits, SandboxGrant, call_once
 from tests.support.sandbox import hang_after_creating
-grant = Grant(folder=pathlib.Path(sys.argv[1]).parent)
+grant = SandboxGrant(folder=pathlib.Path(sys.argv[1]).parent)
 call_once(functools.partial(hang_after_creating, sys.argv[1]), CallLimits(300, 2**31), grant)
 """
     with spawn(python_command("-c", program, str(tmp_path / "x"))) as parent:

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.committee import scheduler
 from hydra_validator.committee.scheduler import SandboxScheduler
 from tests.support.sandbox import crash, process_id
@@ -81,6 +81,6 @@ async def test_an_input_that_crashed_is_not_run_again_at_once_but_others_are() -
     pool = SandboxScheduler()
     calls: list[partial] = [partial(crash), partial(process_id)]
     for call in calls:
-        with pytest.raises(CouldNotCheckError, match="could not check a graph: its process ended"):
+        with pytest.raises(SandboxFailedError, match="could not check a graph: its process ended"):
             await pool.run("a graph", call, pool.limits(0))
     assert await pool.run("another graph", partial(process_id), pool.limits(0))

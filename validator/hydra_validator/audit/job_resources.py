@@ -19,7 +19,7 @@ from hydra_node.chain.bindings.events import Accepted, Accused, DrawRequested, J
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
-from hydra_node.compute.engine.kernels import compile_kernels
+from hydra_node.compute.engine.precompile import compile_kernels
 from hydra_node.compute.engine.profiler import check_memory, state_bytes
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes
 from hydra_node.compute.spec import TrainingSpec
@@ -39,8 +39,8 @@ from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, 
 from hydra_node.runner import accusations, disk
 from hydra_node.runner.accusations import Judgment
 from hydra_node.runner.journal import Journal, PeerJournals, UnavailableError, protocol_of
-from hydra_node.system.sandbox.confinement import Grant, Reach
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, start_in_advance
+from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
+from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, start_in_advance
 from hydra_node.system.threads import ShrinkingPool
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.replay_queue import ReplayQueue
@@ -203,7 +203,9 @@ class JobResources:
         self.settings = sandboxed.JobSettings(job_id, spec, encoded, services.device, folder, self.tag)
         self._blocks = BlockService(services.host.ipfs, self.tag)
         self._blocks.allow(spec.program, spec.dataset)
-        self.grant = Grant(Reach.of(services.device), self.journal.folder.parent, self._blocks.serve, compile_kernels)
+        self.grant = SandboxGrant(
+            DeviceAccess.of(services.device), self.journal.folder.parent, self._blocks.serve, compile_kernels
+        )
         self._limits = services.scheduler.limits(window)  # which suffices for a step
         self._sandbox = Sandbox(self.grant)
         self._follower_sandbox = Sandbox(self.grant)
@@ -275,7 +277,7 @@ class JobResources:
             call = partial(sandboxed.import_state, self.settings, str(copy.folder.absolute()), head.step, head.state)
             try:
                 return await self.follow(f"{peer}'s state", call)
-            except CouldNotCheckError as error:
+            except SandboxFailedError as error:
                 raise UnavailableError(error.what) from error
 
         return bool(await self.sources.download_journal(head.step, self.journal, save, is_wanted))
@@ -339,7 +341,7 @@ class JobResources:
 
         Raises:
             StorageError: The file is unavailable, or cannot be stored.
-            CouldNotCheckError: The replay has failed, or it `is_postponed` and this call is not `in_vote`.
+            SandboxFailedError: The replay has failed, or it `is_postponed` and this call is not `in_vote`.
         """
         await self.fetch_evidence(accused)
         if accused in self._judgments:
@@ -356,7 +358,7 @@ class JobResources:
                     if accused in self._judgments:
                         break
                     if self.is_postponed(accused) and not in_vote:
-                        raise CouldNotCheckError("it waits for the next vote, because earlier replays have failed")
+                        raise SandboxFailedError("it waits for the next vote, because earlier replays have failed")
                     await self._replay(accused)
         finally:
             self._awaiting_replay.remove(accused)

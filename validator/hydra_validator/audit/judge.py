@@ -24,7 +24,7 @@ from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.estimate import audit_seconds, check_ceilings, validator_disk_bytes
 from hydra_node.runner.accusations import Judgment
 from hydra_node.system import filesystem
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_node.system.terminal import pluralize
 from hydra_node.system.threads import ShrinkingPool
 from hydra_validator.audit import job_resources, sandboxed, settlement
@@ -196,7 +196,7 @@ class TrainingJudge(Judge):
             theirs = await round_.inputs(reports)
         except ContentNotFoundError:
             return Opinion.WITHHELD
-        except (CouldNotCheckError, InsufficientMemoryError, UnsuitableJobError) as error:
+        except (SandboxFailedError, InsufficientMemoryError, UnsuitableJobError) as error:
             needs_replay = any(reports.hears(accused.number) for accused in round_.accusations)
             if needs_replay and not isinstance(error, UnsuitableJobError):
                 raise  # a captured committee could hide any lie behind evidence that nobody can replay

@@ -40,7 +40,7 @@ from hydra_node.runner.journal import (
     step_file,
     step_limit,
 )
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, ReplaySampler
 from hydra_validator.audit.certifier import Certifier, CheckedPosition, TrainerView
@@ -282,7 +282,7 @@ class CommitteeMember:
                     await self._watch.next_update()
             except FollowerLostError:
                 self._position = None
-            except CouldNotCheckError as error:
+            except SandboxFailedError as error:
                 self._report(Notice(str(error)))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
@@ -361,7 +361,7 @@ class CommitteeMember:
             if text not in self._refusals:  # on a full disk, the same step fails again and again
                 self._refusals.append(text)
                 self._report(Notice(text, ValidatorTopic.STEP_REFUSED))
-            if not isinstance(error, InvalidStepError | CouldNotCheckError):
+            if not isinstance(error, InvalidStepError | SandboxFailedError):
                 self._position = None  # it may have stopped halfway through the step
         elif not isinstance(error, InvalidStepError):
             raise error  # this member may have signed for its own copy, so no stranger's may replace it

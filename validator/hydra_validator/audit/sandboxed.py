@@ -142,7 +142,7 @@ def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
         operations = max(1.0, _mean_operations(ipfs, job))
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
         model = _build_model(job, settings.device)
-        return profiler.measure(model, job.samples), profiler.worst_step_seconds(model, job.samples)
+        return profiler.measure_throughput(model, job.samples), profiler.worst_step_seconds(model, job.samples)
 
 
 @functools.lru_cache(maxsize=1)
@@ -343,7 +343,7 @@ def load_model(settings: JobSettings) -> int:
 def measure(settings: JobSettings) -> float:
     """Time the job's model, and return how many samples per second this machine can recompute."""
     loaded = _load(settings)
-    return profiler.measure(loaded.model, loaded.job.samples)
+    return profiler.measure_throughput(loaded.model, loaded.job.samples)
 
 
 def replay(settings: JobSettings, file: str, peer: str | None) -> ReplayProgress:

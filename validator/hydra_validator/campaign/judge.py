@@ -31,7 +31,7 @@ from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.terms import InvalidTermsError
 from hydra_node.system import extras, filesystem
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.arrival_checks import ArrivalChecker, CheckLog
@@ -158,7 +158,7 @@ class CampaignJudge(Judge):
             raise UnsuitableJobError(
                 "the policy, a model or the reference set is unavailable", remedy=remedy
             ) from error
-        except (*_UNUSABLE, CouldNotCheckError, InvalidTermsError, ceilings.JobTooLargeError) as error:
+        except (*_UNUSABLE, SandboxFailedError, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
         self.pending_bytes = capacity.disk_bytes
         self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.view, capacity.reference_items)
@@ -248,7 +248,7 @@ class CampaignJudge(Judge):
         finished = await self._fetch_until(list(included), deadline)
         missing = included.difference(payloads.held)
         if missing.intersection(payloads.unchecked):
-            raise CouldNotCheckError("could not check an included submission: its sandbox crashed or was stopped")
+            raise SandboxFailedError("could not check an included submission: its sandbox crashed or was stopped")
         if missing:
             return Opinion.WITHHELD if finished or deadline - started >= self.job.window else Opinion.UNKNOWN
         appealed = [event for event in self._find(ResultProposed) if event.vote_id != proposal.inputs.vote_id]
@@ -373,7 +373,7 @@ class CampaignJudge(Judge):
     # Results
 
     async def _evaluate(self, opened: RoundOpened, included: frozenset[Reveal]) -> CampaignScore:
-        """Score the `included` submissions, once. Raises ContentNotFoundError or CouldNotCheckError."""
+        """Score the `included` submissions, once. Raises ContentNotFoundError or SandboxFailedError."""
         key = (opened.block_hash, included)
         if key not in self._scores:
             payloads = await self._load()
@@ -462,7 +462,7 @@ class CampaignJudge(Judge):
         claimed = contested.result
         try:
             correct = await self._result(contested.inputs, None)
-        except CouldNotCheckError:  # the committee chose these inputs, so they must not cost the jury its own result
+        except SandboxFailedError:  # the committee chose these inputs, so they must not cost the jury its own result
             return False
         if claimed == correct:
             return False

@@ -13,7 +13,7 @@ from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from hydra_node.compute.engine.kernels import compile_kernels
+from hydra_node.compute.engine.precompile import compile_kernels
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -28,7 +28,7 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.unchecked_cases import is_reference_too_small
 from hydra_node.protocol.scoring_models.catalog import ScoringModels, require_trusted
-from hydra_node.system.sandbox.confinement import Grant
+from hydra_node.system.sandbox.confinement import SandboxGrant
 from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
 from hydra_validator.committee.scheduler import LIBRARY_BYTES, SandboxScheduler
 from hydra_validator.scoring import rule
@@ -141,7 +141,7 @@ class SandboxedScoring:
         for model in policy.models.values():
             self._blocks.allow(*model.files.values())
         kernels = partial(_compile_kernels, policy.view.modality, policy.view.is_picture, bool(policy.models))
-        self.grant = Grant(serve=self._blocks.serve, kernels=kernels)
+        self.grant = SandboxGrant(serve=self._blocks.serve, kernels=kernels)
         self.caching_grant = self.grant._replace(folder=folder)
         # A new scoring rule or policy gets a new `FeatureStore`, since the cached features depend on both.
         self._cache = str(folder.absolute() / f"{rule.NAME}-{policy.digest()[:12].hex()}")

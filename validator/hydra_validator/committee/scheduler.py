@@ -16,7 +16,7 @@ from cachetools import LRUCache
 
 from hydra_node.session.recovery import Cause, cause_of
 from hydra_node.system.memory import MEMORY_SHARE
-from hydra_node.system.sandbox.confinement import NOTHING, Grant
+from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 
 LIBRARY_BYTES = 10**9  # the memory that a sandbox occupies before it reads anything
@@ -89,7 +89,7 @@ class SandboxScheduler:
             allowed = min(allowed, BASE_BYTES + 2 * memory)
         return CallLimits(BASE_SECONDS + seconds, allowed)
 
-    async def run(self, subject: str, call: partial[T], limits: CallLimits, where: Sandbox | Grant = NOTHING) -> T:
+    async def run(self, subject: str, call: partial[T], limits: CallLimits, where: Sandbox | SandboxGrant = EMPTY_GRANT) -> T:
         """Call a function in a sandbox, and return its result. Canceling this kills the sandbox's process.
 
         Args:

@@ -9,7 +9,7 @@ from typing import Any
 import numba
 import numpy as np
 
-from hydra_node.system.allocator import collecting_rarely
+from hydra_node.system.allocator import infrequent_garbage_collection
 from hydra_validator.scoring.rows import Features, Integers, Values
 
 _INT32_TERMS = 2**15  # so many squared differences of int8 values add up to less than 2^31
@@ -22,7 +22,7 @@ def multiply(left: Values, right: Values) -> Values:
 
 def compile_kernels() -> list[Any]:
     """Compile this module's Numba functions and return them, for a sandbox, which cannot cache compiled code itself."""
-    with collecting_rarely():
+    with infrequent_garbage_collection():
         invert(multiply(np.eye(2), np.eye(2)))
         squared_distances(np.eye(2, dtype=np.int8), np.eye(2, dtype=np.int8))
     return [invert, _multiply, squared_distances]

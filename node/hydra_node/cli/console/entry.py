@@ -52,13 +52,13 @@ def run(app: typer.Typer, name: str) -> None:
     """
     allocator.retain_freed_memory()
     atexit.register(gc.freeze)  # or the exit spends seconds looking for garbage in the imported libraries
-    processes.protect_descendants()
+    processes.disable_imports_from_cwd()
     password.withhold_from_descendants()
     terminal.prepare_streams()
     processes.on_stop_request(signal.default_int_handler)  # a shell starts its background jobs with SIGINT ignored
     try:
         logs.configure(config.read_setting(config.default_home(), "log"), sys.stderr)
-        with extras.explained():
+        with extras.explain_missing_imports():
             app(terminal.arguments())
     except (HydraError, OSError) as error:
         sys.stderr.write(f"{name}: {_explain(error)}\n")

@@ -12,7 +12,7 @@ import typer
 from hydra_node.cli.console.help import RARE
 from hydra_node.cli.console.job_file import JobFile
 from hydra_node.errors import InvalidOptionError
-from hydra_node.system.options import Option, flattened, options_of, python_names
+from hydra_node.system.options import Option, flatten_options, options_of, python_names
 
 _METAVARS = {int: "<int>", float: "<float>", Path: "<path>", str | int: "<amount>"}
 _FileOption = Annotated[Path | None, typer.Option(help="TOML file, which can also set rare options.")]
@@ -40,7 +40,7 @@ class FlagsOf:
 
     def options(self) -> list[Option]:
         """Return the fields that get a command-line flag, including those of nested `Options` classes."""
-        offered = [each for each in flattened(self.owner) if each.style.offered and each.name not in self.without]
+        offered = [each for each in flatten_options(self.owner) if each.style.offered and each.name not in self.without]
         return [each for each in offered if each.name in self.only or not self.only]
 
     def parameters(self, heading: str = RARE) -> list[inspect.Parameter]:

@@ -64,13 +64,13 @@ class SamplerState(msgspec.Struct, frozen=True):
         cursor = self.cursor
         for peer in list(capacity):
             cursor = _assign(planned[peer], capacity, peer, (cursor, cursor + capacity[peer]))
-        return {peer: merged(ranges) for peer, ranges in planned.items()}
+        return {peer: merge_ranges(ranges) for peer, ranges in planned.items()}
 
     def is_pending(self, ranges: Iterable[Range], lookahead: int) -> bool:
         """Return whether all `ranges` await a retry or lie within `lookahead` positions from the cursor."""
-        queue = merged([*map(_bounds, self.retries), (self.cursor, self.cursor + lookahead)])
+        queue = merge_ranges([*map(_bounds, self.retries), (self.cursor, self.cursor + lookahead)])
         requested = list(ranges)
-        return all(start < stop for start, stop in requested) and not without(requested, queue)
+        return all(start < stop for start, stop in requested) and not subtract_ranges(requested, queue)
 
     def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str], lookahead: int) -> Self:
         """Return the state after a committed step that assigned `ranges` and aggregated `contributors`.
@@ -81,10 +81,10 @@ class SamplerState(msgspec.Struct, frozen=True):
         self._check_plan(assigned, lookahead)
         cursor = max([self.cursor, *(stop for _, stop in assigned)])
         new_positions = [(self.cursor, cursor)]
-        waiting = merged(map(_bounds, self.retries))
-        taken = merged(assigned)
+        waiting = merge_ranges(map(_bounds, self.retries))
+        taken = merge_ranges(assigned)
 
-        retries = [RetryRange(*part, "") for part in without(new_positions, assigned)]
+        retries = [RetryRange(*part, "") for part in subtract_ranges(new_positions, assigned)]
         for retry in self.retries:
             retries += [RetryRange(*part, retry.peer) for part in _outside([_bounds(retry)], taken)]
 
@@ -92,10 +92,10 @@ class SamplerState(msgspec.Struct, frozen=True):
         credited = dict(self.credited)
         for peer, parts in sorted(ranges.items()):
             if peer in contributors:
-                credited[peer] = credited.get(peer, 0) + length(parts)
+                credited[peer] = credited.get(peer, 0) + count_positions(parts)
                 continue
-            missed_once = _outside(merged(parts), waiting)
-            missed_twice = without(parts, new_positions)
+            missed_once = _outside(merge_ranges(parts), waiting)
+            missed_twice = subtract_ranges(parts, new_positions)
             retries += [RetryRange(*part, peer) for part in missed_once]
             skipped += [Skip(*part, f"missed twice, the second time by {peer}") for part in missed_twice]
 
@@ -115,16 +115,18 @@ class SamplerState(msgspec.Struct, frozen=True):
                 expected=f"retries or the {lookahead} positions from {self.cursor}",
                 remedy="leave the view of the member that planned this step",
             )
-        if length(assigned) > lookahead:
-            raise InvalidPlanError(f"a step assigns {length(assigned)} samples", expected=f"at most {lookahead}")
+        if count_positions(assigned) > lookahead:
+            raise InvalidPlanError(
+                f"a step assigns {count_positions(assigned)} samples", expected=f"at most {lookahead}"
+            )
 
 
-def length(ranges: Iterable[Range]) -> int:
+def count_positions(ranges: Iterable[Range]) -> int:
     """Return the number of positions in disjoint `ranges`."""
     return sum(stop - start for start, stop in ranges)
 
 
-def merged(ranges: Iterable[Range]) -> Ranges:
+def merge_ranges(ranges: Iterable[Range]) -> Ranges:
     """Return the union of `ranges` as sorted, non-adjacent ranges."""
     result: list[Range] = []
     for start, stop in sorted(ranges):
@@ -137,13 +139,13 @@ def merged(ranges: Iterable[Range]) -> Ranges:
     return tuple(result)
 
 
-def without(ranges: Iterable[Range], taken: Iterable[Range]) -> list[Range]:
+def subtract_ranges(ranges: Iterable[Range], taken: Iterable[Range]) -> list[Range]:
     """Return the positions of `ranges` that are not in `taken`."""
-    return _outside(merged(ranges), merged(taken))
+    return _outside(merge_ranges(ranges), merge_ranges(taken))
 
 
 def _outside(ranges: Iterable[Range], holes: Ranges) -> list[Range]:
-    """Like `without`, for arguments that are merged already."""
+    """Like `subtract_ranges`, for arguments that are merged already."""
     result: list[Range] = []
     for start, stop in ranges:
         position = start

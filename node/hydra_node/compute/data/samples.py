@@ -67,7 +67,7 @@ class SampleSource(ABC):
         starts = range(0, count, _SCAN_BATCH)
         return (train.draw(order, [(start, min(start + _SCAN_BATCH, count))]) for start in starts)
 
-    def head(self, count: int) -> SampleSource:
+    def first(self, count: int) -> SampleSource:
         """Return a view of the first `count` samples, or of all if there are fewer."""
         return LazySamples(min(count, len(self)), self.take)
 
@@ -75,7 +75,7 @@ class SampleSource(ABC):
         """Return views of the (training, validation) split by the spec's seed."""
         count = int(len(self) * spec.validation_split)
         if not count:
-            return self, self.head(0)
+            return self, self.first(0)
         order = split_order(spec.seed, len(self))
         train = LazySamples(len(self) - count, lambda indices: self.take(order.permute(indices + count)))
         validation = LazySamples(count, lambda indices: self.take(order.permute(indices)))

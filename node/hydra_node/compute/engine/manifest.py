@@ -69,12 +69,13 @@ class FrozenTensor(Document, frozen=True, kw_only=True):
 
 
 class Bucket(Document, frozen=True, kw_only=True):
-    """A shape of micro-batches, which has its own pair of graphs.
+    """One of the fixed shapes in which a job computes its micro-batches. Each bucket has its own pair of graphs.
 
     Attributes:
-        length: The length to which sequences are padded. It also names the bucket.
-        rows: The samples that its graphs process at once.
-        cost: The sponsor's estimate of the time of one micro-batch, in any unit. It only steers `cut`.
+        length: The length to which sequences are padded. It also identifies the bucket.
+        rows: The number of samples that the bucket's graphs process at once.
+        cost: The sponsor's estimate of the time of one micro-batch, in any unit. It only influences which buckets
+            `split_into_micro_batches` chooses.
     """
 
     length: Annotated[int, Meta(ge=0, le=1 << 20)]
@@ -87,7 +88,7 @@ class Bucket(Document, frozen=True, kw_only=True):
         return cls(length=length, rows=rows, cost=rows * max(1, length))
 
 
-def cut(buckets: Sequence[Bucket], lengths: NDArray[np.integer]) -> Iterator[tuple[Bucket, slice]]:
+def split_into_micro_batches(buckets: Sequence[Bucket], lengths: NDArray[np.integer]) -> Iterator[tuple[Bucket, slice]]:
     """Cut samples into the micro-batches that cost the least in total, by dynamic programming.
 
     The bits of a gradient depend on the result, so this rule is part of the protocol (docs/reference/training.md).
@@ -253,17 +254,17 @@ class ProgramLayout(ABC):
     def buckets_of(self, samples: Samples) -> list[Bucket]:
         """Return the bucket of each of the samples' `micro_batches`."""
         lengths = np.sort(samples.lengths_or_zeros())
-        return [bucket for bucket, _ in cut(self.manifest.buckets, lengths)]
+        return [bucket for bucket, _ in split_into_micro_batches(self.manifest.buckets, lengths)]
 
     def micro_batches(self, samples: Samples) -> Iterator[MicroBatch]:
-        """Cut samples into micro-batches, in the order in which their gradients are added.
+        """Split a trainer's samples into padded micro-batches, in the order in which their gradients must be added.
 
-        Samples are sorted by length and `cut` into the cheapest buckets. The weights make the sum over all
-        micro-batches the mean loss per target.
+        The samples are sorted by length, and assigned to buckets by `split_into_micro_batches`. Each sample's weight is
+        chosen so that the sum over all micro-batches is the mean loss per target.
         """
         lengths = samples.lengths_or_zeros()
         order = np.argsort(lengths, kind="stable")
-        for bucket, part in cut(self.manifest.buckets, lengths[order]):
+        for bucket, part in split_into_micro_batches(self.manifest.buckets, lengths[order]):
             chosen = order[part]
             slots = np.full(bucket.rows, chosen[0])
             slots[: len(chosen)] = chosen
@@ -276,7 +277,7 @@ class ProgramLayout(ABC):
         """Return the samples that come first in `micro_batches`, whose gradient takes one run of one graph."""
         lengths = samples.lengths_or_zeros()
         order = np.argsort(lengths, kind="stable")
-        _, part = next(cut(self.manifest.buckets, lengths[order]))
+        _, part = next(split_into_micro_batches(self.manifest.buckets, lengths[order]))
         return samples.take(order[part])
 
     def _inputs(self, samples: Samples, length: int) -> dict[str, Array]:

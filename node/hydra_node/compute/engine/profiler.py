@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.manifest import ProgramLayout, cut
+from hydra_node.compute.engine.manifest import ProgramLayout, split_into_micro_batches
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.backends import memory_bytes
@@ -160,8 +160,8 @@ def input_sizes(graphs: Sequence[Graph]) -> dict[str, int]:
     return sizes
 
 
-def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> float:
-    """Return the model's throughput in samples per second. Blocks for half a second or a few micro-batches.
+def measure_throughput(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> float:
+    """Return the throughput in samples per second.
 
     It is lowered if other batches than the timed one could select graphs that take far more work than they state.
 
@@ -240,7 +240,7 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
     cost = 0
     for start in range(0, len(shuffled), spec.global_batch):
         batch = np.sort(shuffled[start : start + spec.global_batch])
-        cost += sum(bucket.cost for bucket, _ in cut(buckets, batch))
+        cost += sum(bucket.cost for bucket, _ in split_into_micro_batches(buckets, batch))
     return _highest_rate(program) * cost / len(lengths)
 
 
@@ -256,12 +256,16 @@ def worst_step_operations(program: ProgramLayout) -> float:
     # The longest bucket holds any sample, and each batch may leave its last micro-batch almost empty.
     batches = min(spec.global_batch, spec.min_trainers)
     micro_batches = batches + (spec.global_batch - batches) // longest.rows
-    # `cut` selects other buckets only if their stated cost is lower.
+    # Samples are put into other buckets only if the stated cost of those is lower.
     return _highest_rate(program) * longest.cost * micro_batches
 
 
 def worst_step_seconds(model: Model, samples: SampleSource) -> float:
-    """Return the time of `worst_step_operations` at the speed of one micro-batch. Call `measure` first, to warm up."""
+    """Estimate how many seconds this machine needs for the most expensive step that a job's program allows.
+
+    One micro-batch is timed, and the time is scaled up to `worst_step_operations`. Call `measure_throughput` first, so
+    that loading the kernels is not timed.
+    """
     program = model.program
     sample = samples.draw_first(program.spec, 1)
     (bucket,) = program.buckets_of(sample)

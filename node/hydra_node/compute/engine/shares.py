@@ -13,7 +13,13 @@ from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.sampler_state import MAX_PLANNED_RETRIES, Ranges, SamplerState, length, merged
+from hydra_node.compute.data.sampler_state import (
+    MAX_PLANNED_RETRIES,
+    Ranges,
+    SamplerState,
+    count_positions,
+    merge_ranges,
+)
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.manifest import ProgramLayout
 
@@ -68,7 +74,7 @@ class SamplerPlanValidator(StepConstraints):
         return replace(self, sampler_state=self.sampler_state.after(ranges, contributors, self.lookahead))
 
 
-class Planner:
+class SamplePlanner:
     """Assigns each step's samples to the members of a swarm.
 
     Args:
@@ -96,7 +102,7 @@ class Planner:
             if retry.peer in members:
                 missed_by[(retry.start <= positions) & (positions < retry.stop)] = members.index(retry.peer)
         owners = np.array(self._shares.assign(Items(self._costs.at(pending), missed_by), members, telemetry))
-        return {member: merged((at, at + 1) for at in positions[owners == member].tolist()) for member in members}
+        return {member: merge_ranges((at, at + 1) for at in positions[owners == member].tolist()) for member in members}
 
     def work(self, ranges: Ranges) -> int:
         """Return the `Telemetry.samples` of a local batch: its units of work, or else its samples with their padding.
@@ -104,5 +110,5 @@ class Planner:
         The samples that only fill the last micro-batch count, since they take as long as real ones.
         """
         if self._costs is None:
-            return int(self._batch.padded(np.array(length(ranges))))
+            return int(self._batch.padded(np.array(count_positions(ranges))))
         return round(float(self._costs.at(ranges).sum()))

@@ -18,11 +18,11 @@ from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.tensor.codec import quantize, rounding_key
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.sampler_state import InvalidPlanError, length
+from hydra_node.compute.data.sampler_state import InvalidPlanError, count_positions
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.contribution import attachment, contribution
 from hydra_node.compute.engine.model import Gradient, Model
-from hydra_node.compute.engine.shares import Planner, SampleCosts, SamplerPlanValidator
+from hydra_node.compute.engine.shares import SampleCosts, SamplePlanner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.exact.execution import cancellation_check
@@ -123,7 +123,9 @@ class TrainingWorkload:
         self._closed = threading.Event()
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
-        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity, SampleCosts.of(program))
+        self._planner = SamplePlanner(
+            spec.shares, spec.global_batch, program.manifest.granularity, SampleCosts.of(program)
+        )
         self._model = model
         self.training = TrainState.start(spec, self._model)
         self.swarm = b""
@@ -182,7 +184,7 @@ class TrainingWorkload:
             )
 
         started = time.perf_counter()
-        count = length(ranges)
+        count = count_positions(ranges)
         computed, timing = await self._in_thread(partial(self._compute, ranges))
         if count:
             self._loss = computed.loss
@@ -206,7 +208,7 @@ class TrainingWorkload:
 
         A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart.
         """
-        if not length(ranges):
+        if not count_positions(ranges):
             return Telemetry(0, 0.0, overhead_seconds=self._apply_seconds + spent)
         overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2)
         work = self._planner.work(ranges)
@@ -228,7 +230,7 @@ class TrainingWorkload:
         now = time.perf_counter()
         self._apply_seconds = now - started
         if self._loss is not None and self._me not in committed.record.contributors:
-            self.omitted += length(committed.record.ranges.get(self._me, ()))
+            self.omitted += count_positions(committed.record.ranges.get(self._me, ()))
         self._observer(self._report(committed, digest, now - self._applied_at))
         self._loss = self._timing = None
         self._applied_at = now
@@ -317,7 +319,7 @@ class TrainingWorkload:
             step=record.step,
             loss=self._loss,
             me=self._me,
-            shares={peer: length(ranges) for peer, ranges in record.ranges.items()},
+            shares={peer: count_positions(ranges) for peer, ranges in record.ranges.items()},
             contributors=record.contributors,
             samples=sum(record.samples),
             credited=self.training.sampler_state.credited.get(self._me, 0),

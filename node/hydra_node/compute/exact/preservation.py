@@ -22,7 +22,7 @@ _PLAIN_TYPES = frozenset({str, bool, int, float, type(None)})
 
 
 @contextlib.contextmanager
-def preserved(module: nn.Module) -> Iterator[None]:
+def preserve_module(module: nn.Module) -> Iterator[None]:
     """On exit, restore a module's attributes, hooks, modes, layers and buffers, also after an error.
 
     Parameters are too large to copy. An assignment to their `data` is undone, but a write to their elements is not.

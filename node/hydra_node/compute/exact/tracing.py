@@ -18,7 +18,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
-from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.preservation import preserve_module
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array, to_frozen
 from hydra_node.compute.exact.weights import Frozen
@@ -43,7 +43,7 @@ class Traced(NamedTuple):
     constants: dict[str, Array]
 
 
-def state(module: nn.Module) -> tuple[dict[str, Array], dict[str, Frozen]]:
+def state_arrays(module: nn.Module) -> tuple[dict[str, Array], dict[str, Frozen]]:
     """Return a module's trainable and frozen tensors under their input names. Most share its memory."""
     tensors = state_tensors(module)
     trainable = {name: to_array(tensor) for name, tensor in tensors.items() if tensor.requires_grad}
@@ -148,7 +148,7 @@ def _finish(builder: Builder, outputs: Mapping[str, Value]) -> Traced:
 @contextlib.contextmanager
 def _recording(builder: Builder, module: nn.Module, batch: Batch) -> Iterator[tuple[Recorder, dict[str, Tensor]]]:
     recorder = Recorder(builder, state_tensors(module), KeyedRandom(builder, _count_samples(batch)))
-    with LOCK, torch.random.fork_rng(devices=[]), unfused(), _without_value_checks(), preserved(module):
+    with LOCK, torch.random.fork_rng(devices=[]), unfused(), _without_value_checks(), preserve_module(module):
         torch.default_generator.manual_seed(0)  # the number of the first random draw
         inputs = {name: recorder.input(f"batch/{name}", tensor) for name, tensor in batch.items()}
         try:

@@ -22,7 +22,7 @@ from torch import Tensor, nn
 
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.preservation import preserve_module
 from hydra_node.compute.exact.symbolic import to_array, traced_dtype
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.fidelity import eager
@@ -72,19 +72,19 @@ class Difference(NamedTuple):
 
 
 @contextlib.contextmanager
-def comparing(module: nn.Module, loss: tracing.Loss, graphs: Sequence[Graph]) -> Iterator["Comparison"]:
+def compare_with_torch(module: nn.Module, loss: tracing.Loss, graphs: Sequence[Graph]) -> Iterator["Comparison"]:
     """Yield a comparison for the gradient graphs of a module, and restore the module afterwards.
 
     The module is not restored between the runs inside the block, so that state which it carries over shows.
     """
-    weights, _ = tracing.state(module)
+    weights, _ = tracing.state_arrays(module)
     is_random = any("key" in graph.inputs for graph in graphs)
-    with preserved(module):
+    with preserve_module(module):
         yield Comparison(module, loss, weights, is_random)
 
 
 class Comparison:
-    """Runs a module and its loss in torch. Create it with `comparing`.
+    """Runs a module and its loss in torch. Create it with `compare_with_torch`.
 
     Each method raises UnsupportedModelError if the loss fails in torch, or gives other results when it is run again.
     """
@@ -184,7 +184,7 @@ class Comparison:
         for batch in batches:
             weights = torch.tensor(batch.weights)
             draws = eager.Draws(batch.keys, constant) if self._is_random else None
-            with _explaining_failure(), eager.controlled(draws, noise), torch.set_grad_enabled(backward):
+            with _explaining_failure(), eager.graph_precision(draws, noise), torch.set_grad_enabled(backward):
                 losses = self._losses(batch)
                 total = (losses * weights).sum()
                 if total.requires_grad:

@@ -35,7 +35,7 @@ class Draws(NamedTuple):
 
 
 @contextlib.contextmanager
-def controlled(draws: Draws | None, noise: float = 0.0) -> Iterator[None]:
+def graph_precision(draws: Draws | None, noise: float = 0.0) -> Iterator[None]:
     """Make torch compute in at least float32, like a graph. Its generator is restored afterwards.
 
     Args:

@@ -105,7 +105,7 @@ class Extractor:
         """Return where a member goes. Raises ValueError if the disk would merge it with another, as `Cat` and `cat`."""
         path = folder
         for part in parts:
-            path /= file_names.stored(part)
+            path /= file_names.escape(part)
             if str(path) not in self._placed and path.exists():
                 raise ValueError(f"this disk cannot tell {part!r} from a name that differs only in case; rename one")
             self._placed.add(str(path))

@@ -310,11 +310,11 @@ def read_npz(file: File) -> Records:
     Integers in an array `y` are class indices.
     """
     # Sorted as text, because Windows would sort the paths without regard to case, and so reorder the columns.
-    paths = sorted(file.path.glob("*.npy"), key=lambda path: file_names.original(path.name))
+    paths = sorted(file.path.glob("*.npy"), key=lambda path: file_names.unescape(path.name))
     arrays: dict[str, Any] = {}
     try:
         for path in paths:
-            arrays[file_names.original(path.stem)] = np.asarray(np.load(path, mmap_mode="r"))
+            arrays[file_names.unescape(path.stem)] = np.asarray(np.load(path, mmap_mode="r"))
         yield from _array_rows(file, arrays)
     finally:
         arrays.clear()  # a traceback would keep the files mapped, and Windows could not delete them

@@ -156,7 +156,7 @@ class MediaFiles:
         """Return the file within the source that a cell names, relative to `folder` or else by the end of its path."""
         written = Path(cell.replace("\\", "/"))
         if not written.anchor:
-            written = Path(*map(file_names.stored, written.parts))
+            written = Path(*map(file_names.escape, written.parts))
         name = os.path.normpath(self._root / folder / written)
         spellings = map(Path, (name, unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)))
         inside = (each for each in spellings if each.is_relative_to(self._root))

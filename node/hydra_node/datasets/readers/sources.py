@@ -146,7 +146,7 @@ class Source:
 
     def _walk(self, folder: Path) -> Iterator[Path]:
         for entry in sorted((self._root / folder).iterdir(), key=_name_order):
-            if _SYSTEM_FILE.fullmatch(file_names.original(entry.name)):
+            if _SYSTEM_FILE.fullmatch(file_names.unescape(entry.name)):
                 self.context.report("left out hidden and system files")
             elif entry.is_file():
                 yield folder / entry.name
@@ -270,12 +270,12 @@ class Source:
 
 def _shown(path: Path) -> str:
     """Return a path as an archive or a table would spell it."""
-    return file_names.original(path.as_posix())
+    return file_names.unescape(path.as_posix())
 
 
 def _name_order(path: Path) -> str:
     """Return a key that sorts files alike on every system, so that the same data gives the same dataset."""
-    return unicodedata.normalize("NFC", file_names.original(path.name))
+    return unicodedata.normalize("NFC", file_names.unescape(path.name))
 
 
 def _read_bytes(path: Path) -> bytes:
@@ -296,10 +296,10 @@ def _split_folder(folder: Path) -> str:
 
 def _folder_labels(paths: list[Path], report: Report) -> dict[Path, str | None]:
     """Label each file with its top folder, disregarding split folders and wrapper folders."""
-    folders = {path.parent: list(map(file_names.original, path.parent.parts)) for path in paths}
+    folders = {path.parent: list(map(file_names.unescape, path.parent.parts)) for path in paths}
     if all(map(_split_folder, folders)):
         for folder, parts in folders.items():
-            parts.remove(file_names.original(_split_folder(folder)))
+            parts.remove(file_names.unescape(_split_folder(folder)))
     deepest = max(map(len, folders.values()))
     if not deepest:
         return {}

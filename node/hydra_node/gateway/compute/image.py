@@ -11,7 +11,7 @@ import msgspec
 import numpy as np
 
 from hydra_node.compute.exact.fused import planner
-from hydra_node.compute.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR_BYTES, pieces
+from hydra_node.compute.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR_BYTES, ceil_div
 from hydra_node.compute.exact.fused.planner import Input, PackedWeight, Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, stored_array, widen
@@ -25,7 +25,7 @@ Each instruction waits for the slowest, and few phones have more fast cores.
 """
 
 _STACK_BYTES = 1 << 16  # the machine does not recurse, and keeps no array on the stack
-_TABLE_BYTES = VECTOR_BYTES * pieces(16 * REGISTERS, VECTOR_BYTES)
+_TABLE_BYTES = VECTOR_BYTES * ceil_div(16 * REGISTERS, VECTOR_BYTES)
 _WORKSPACE_BYTES = _STACK_BYTES + SCRATCH_BYTES + _TABLE_BYTES
 _FIRST_ADDRESS = MODULE_BYTES + MAX_THREADS * _WORKSPACE_BYTES
 _COUNTER_BYTES = 16  # for each instruction
@@ -91,7 +91,7 @@ class MemoryImage:
     def reserve(self, size: int) -> MemoryRegion:
         """Allocate `size` bytes of the browser's memory, without giving them contents. They are not cleared."""
         span = MemoryRegion(self.size, size)
-        self.size += VECTOR_BYTES * pieces(size, VECTOR_BYTES)
+        self.size += VECTOR_BYTES * ceil_div(size, VECTOR_BYTES)
         return span
 
     def put(self, array: Array) -> int:

@@ -137,7 +137,7 @@ async def find_personal_data(policy: CampaignPolicy, rows: Sequence[UploadedRow]
 
     Raises:
         RelayRefusedError: The texts are too long.
-        CouldNotCheckError: The sandbox has failed.
+        SandboxFailedError: The sandbox has failed.
     """
     columns = asked_columns(policy)
     texts = [

@@ -16,7 +16,7 @@ from torch import nn
 from transformers.pytorch_utils import Conv1D
 
 from hydra_node.compute.exact.seeding import seeded
-from hydra_node.compute.pretrained import library_errors, parse_config, skeleton
+from hydra_node.compute.pretrained import build_on_meta_device, parse_config, translate_library_errors
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import report_stage
@@ -75,7 +75,7 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
         )
     card = folder / "README.md"
     if card.is_file():
-        with library_errors(f"read the license in {card}"):
+        with translate_library_errors(f"read the license in {card}"):
             header = huggingface_hub.metadata_load(card) or {}
             # An export whose data has conditions of its own has the license "other".
             origin["model_license"] = str(header.get("base_model_license") or header.get("license", ""))
@@ -85,7 +85,7 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
 def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
     source = f"{name}@{revision}" if revision else name
     remedy = "check the name (OWNER/NAME) and the connection; a gated model needs: hf auth login"
-    with library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
+    with translate_library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
         return Path(
             huggingface_hub.snapshot_download(
                 name, revision=revision or None, allow_patterns=list(patterns), ignore_patterns=["*/*"]
@@ -101,7 +101,7 @@ def is_untrained(folder: Path) -> bool:
 def _checkpoint_dtype(folder: Path) -> torch.dtype:
     """Return the type of most weights in a model's files, which its config may omit or misstate. Default: float32."""
     elements = Counter({torch.float32: 0})
-    with library_errors(f"read the weights in {folder}"):
+    with translate_library_errors(f"read the weights in {folder}"):
         for _, stored in _stored_tensors(folder):
             elements[_HALF_TYPES.get(stored.get_dtype(), torch.float32)] += math.prod(stored.get_shape())
     return max(elements, key=elements.__getitem__)
@@ -166,8 +166,8 @@ def _has_experts(config: Any) -> bool:
     """Return whether a model is a mixture of experts. The layers decide, as some dense configs count experts too."""
     if "expert" not in config.to_json_string(use_diff=False) or type(config) not in transformers.MODEL_MAPPING:
         return False
-    with library_errors("build the model"):
-        model = skeleton(transformers.AutoModel.from_config, copy.deepcopy(config))
+    with translate_library_errors("build the model"):
+        model = build_on_meta_device(transformers.AutoModel.from_config, copy.deepcopy(config))
     return any(name.endswith(".experts") or "Experts" in type(layer).__name__ for name, layer in model.named_modules())
 
 
@@ -225,12 +225,12 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     if is_untrained(folder):
         note(f"{folder} has no weights: training from scratch")
         config.dtype = torch.float32
-        with library_errors("build the model"), seeded(seed):
+        with translate_library_errors("build the model"), seeded(seed):
             return model_class(config)
 
     is_large = sum(path.stat().st_size for path in folder.glob("model*.safetensors")) > MAX_WIDENED_BYTES
     dtype = _checkpoint_dtype(folder) if is_large else torch.float32
-    with library_errors(f"load the weights in {folder}"), seeded(seed):
+    with translate_library_errors(f"load the weights in {folder}"), seeded(seed):
         model, info = model_class.from_pretrained(
             folder,
             config=config,
@@ -354,7 +354,7 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
             head = []
         model = _add_lora(model, backbone, recipe.lora)
         if recipe.trained_tokens:
-            with library_errors("train the special tokens", "pass --lora 0"):
+            with translate_library_errors("train the special tokens", "pass --lora 0"):
                 trainable_tokens.make_trainable(model, recipe.trained_tokens)
     elif recipe.head_only:
         model.requires_grad_(False)
@@ -385,7 +385,7 @@ def _add_lora(model: Any, backbone: set[nn.Parameter], rank: int) -> nn.Module:
     if not layers:
         raise UnsupportedModelError("the model has no linear layers for LoRA", remedy="pass --lora 0 or --head-only")
     transposed = any(isinstance(layer, Conv1D) for layer in layers.values())
-    with library_errors("add LoRA adapters", "pass --lora 0 or --head-only"):
+    with translate_library_errors("add LoRA adapters", "pass --lora 0 or --head-only"):
         settings = peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=list(layers), fan_in_fan_out=transposed)
         adapted: nn.Module = peft.get_peft_model(model, settings)
     return adapted

@@ -35,7 +35,7 @@ def check_export(files: Mapping[str, bytes], preprocessor: Preprocessor, data: D
         UnsupportedModelError: The export would not load, or would read a row differently.
     """
     action = "load the config, tokenizer or image processor that this job would export"
-    with filesystem.scratch_folder("hydra-") as folder, pretrained.library_errors(action, ANOTHER_MODEL):
+    with filesystem.scratch_folder("hydra-") as folder, pretrained.translate_library_errors(action, ANOTHER_MODEL):
         pretrained.parse_config(files["config.json"]).save_pretrained(folder)
         processor_files.write(files, folder, is_own=True)
         transformers.AutoConfig.from_pretrained(folder, trust_remote_code=False)

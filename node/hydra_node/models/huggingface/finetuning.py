@@ -90,9 +90,9 @@ def draft(
     training = _choose_training_rows(split.training, rows_needed(options, defaults, len(split.training)), options, note)
     rows = np.union1d(training, scored)
     preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
-    with pretrained.library_errors("adapt the model to the data"):
+    with pretrained.translate_library_errors("adapt the model to the data"):
         preprocessor.adapt(data, training)
-    with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
+    with pretrained.translate_library_errors(f"load the tokenizer or image processor in {folder}"):
         feeds = preprocessor.prepare()
     has_fallback = is_default and task is Task.TEXT_CLASSIFICATION
     encoded = _encode_rows(preprocessor, data, rows, may_be_unreadable=has_fallback)
@@ -209,7 +209,7 @@ def _encode_rows(
     rows = with_progress(data.read(chosen), len(chosen), "preparing the data for the model")
     for index, row in zip(chosen.tolist(), rows, strict=True):
         try:
-            with pretrained.library_errors("preprocess it"):
+            with pretrained.translate_library_errors("preprocess it"):
                 samples = list(preprocessor.encode(row))
         except HydraError as error:
             # One contributor must not stop every job on a dataset. If most rows fail, the model is at fault.

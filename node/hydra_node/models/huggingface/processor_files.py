@@ -14,7 +14,7 @@ from typing import Any
 
 import tokenizers
 
-from hydra_node.compute.pretrained import library_errors
+from hydra_node.compute.pretrained import translate_library_errors
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.models.recipe import ORIGINAL_TEMPLATE_FILE, SETTINGS, TEMPLATE_FILE, VOCABULARIES
 from hydra_node.system import filesystem
@@ -46,7 +46,7 @@ def collect(model: Any, processor: Any) -> dict[str, bytes]:
     if hasattr(processor, "backend_tokenizer"):
         processor.backend_tokenizer.no_truncation()  # or the file would depend on the length of the last row
     with filesystem.scratch_folder("hydra-") as folder:
-        with library_errors("save the model's config and processor"):
+        with translate_library_errors("save the model's config and processor"):
             model.config.save_pretrained(folder)
             if model.can_generate():
                 model.generation_config.save_pretrained(folder)

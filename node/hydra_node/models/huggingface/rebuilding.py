@@ -45,7 +45,7 @@ def save_transformers(
     if "config.json" not in files:
         raise UnsupportedModelError("the job's program has no config.json")
     config = pretrained.parse_config(files["config.json"])
-    with pretrained.library_errors("save the model"), torch.no_grad():
+    with pretrained.translate_library_errors("save the model"), torch.no_grad():
         model = _Model.build(recipe, config, tensors)
         if recipe.lora:
             model.add_adapters()
@@ -54,7 +54,7 @@ def save_transformers(
             model.skeleton.generation_config.save_pretrained(folder)
     for file in folder.glob("generation_config.json"):  # derived from the sponsor's config
         files.setdefault(file.name, file.read_bytes())
-    with pretrained.library_errors("save the tokenizer or image processor"):
+    with pretrained.translate_library_errors("save the tokenizer or image processor"):
         processor_files.write(files, folder, is_own=is_own)
 
 
@@ -91,7 +91,7 @@ class _Model:
             for number, (name, stored) in enumerate(stored_names.items())
         }
         size = sum(map(math.prod, shapes.values()))
-        skeleton = pretrained.build(base_model.architecture(recipe.task, config), config, empty, size)
+        skeleton = pretrained.build_model(base_model.architecture(recipe.task, config), config, empty, size)
         state = skeleton.state_dict(keep_vars=True)
         placeholders = {name: tensor for name, tensor in state.items() if name in stored_names}
         placeholders |= dict(skeleton.named_parameters())

@@ -157,7 +157,7 @@ def _choose_rows(drafted: Draft, size: int, affordable: int) -> tuple[Indices, I
     """Return the rows that the job trains on first, and some held-out rows."""
     spec = EngineSpec.make(dataset=str(drafted.dataset), parameters=count_trainable(drafted.module), **drafted.schedule)
     train, validation = LazySamples(size, lambda rows: Samples({"row": rows})).split(spec)
-    scored = validation.head(min(MAX_SCORED, affordable // 5)).read_all()
+    scored = validation.first(min(MAX_SCORED, affordable // 5)).read_all()
     drawn = train.draw_first(spec, min(MAX_FITTED, affordable - len(scored), len(train)))
     return np.sort(drawn.tensors["row"]), np.sort(scored.tensors["row"])
 
@@ -194,7 +194,7 @@ def _forward(model: Any, drafted: Draft, samples: Samples) -> FrozenOutputs:
         layer.register_forward_hook(lambda _, inputs, output: seen.update(features=inputs[0], scores=output)),
         model.register_forward_hook(lambda _, inputs, output: seen.update(logits=output.logits)),
         torch.no_grad(),
-        eager.controlled(draws=None),
+        eager.graph_precision(draws=None),
     ):
         drafted.loss(model, batch)
 

@@ -430,5 +430,5 @@ class PeerNode:
 def _require_same_release(connection: Connection, protocol: str) -> None:
     """Keep releases from working together, since they would take each other's results for false ones."""
     if protocol != BLOCKS_PROTOCOL and not release.is_compatible(connection.release):
-        error = release.mismatch(f"peer {connection.peer_id}", connection.release)
+        error = release.mismatch_error(f"peer {connection.peer_id}", connection.release)
         raise PeerUnreachableError(error.what, remedy=error.remedy)

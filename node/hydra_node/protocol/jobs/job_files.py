@@ -18,7 +18,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening_event, wrong_kind
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, program_files, with_links
+from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, max_stored_bytes, program_files
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
@@ -88,7 +88,7 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
     # Both shapes are checked before any link is followed.
     dataset = open_dataset(ipfs, Cid.parse(spec.dataset))
     program_files(ipfs, spec)
-    _pin_checked(ipfs, dataset.cid, with_links(dataset.nbytes), tag, "dataset")
+    _pin_checked(ipfs, dataset.cid, max_stored_bytes(dataset.nbytes), tag, "dataset")
     pin_program(ipfs, spec, tag)
 
 
@@ -99,7 +99,7 @@ def pin_program(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
         StorageError: The program is unavailable, malformed or larger than it declares.
     """
     program_bytes = sum(file.size for file in program_files(ipfs, spec))
-    pin(ipfs, Cid.parse(spec.program), with_links(program_bytes), tag, "program")
+    pin(ipfs, Cid.parse(spec.program), max_stored_bytes(program_bytes), tag, "program")
 
 
 def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:

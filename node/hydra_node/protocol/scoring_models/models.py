@@ -27,7 +27,7 @@ from hydra_node.compute.exact import backends, execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Shape
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Batch
-from hydra_node.compute.pretrained import library_errors
+from hydra_node.compute.pretrained import translate_library_errors
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, SPEECH_FRAMES
 
@@ -87,7 +87,7 @@ class ExactModule:
 
     def _create_executor(self) -> execution.Executor:
         self_test.check()
-        trainable, frozen = tracing.state(self._module)
+        trainable, frozen = tracing.state_arrays(self._module)
         return backends.executor(trainable | frozen, threads=torch.get_num_threads())
 
     def _trace(self, forward: Forward, batch: Mapping[str, Array]) -> tracing.Traced:
@@ -95,7 +95,7 @@ class ExactModule:
             return {"result": forward(module, inputs)}
 
         example = {name: torch.tensor(array) for name, array in batch.items()}
-        with library_errors("run the model"):
+        with translate_library_errors("run the model"):
             return tracing.trace_forward(self._module, outputs, example)
 
 
@@ -113,14 +113,14 @@ class ScoringModel(abc.ABC):
     part = ""  # the submodule that runs, or all of the model
 
     def __init__(self, files: Mapping[str, bytes]) -> None:
-        with library_errors("load the model"):
+        with translate_library_errors("load the model"):
             self.config = pretrained.parse_config(files["config.json"])
             tensors = safetensors.torch.load(files["model.safetensors"])
             model_class = getattr(transformers, self.mapping)[type(self.config)]
             size = sum(each.numel() for each in tensors.values())
             # Constructors compute tables, such as rotary frequencies, that are not in the files.
             with seeded(0):
-                module = pretrained.build(model_class, self.config, tensors, 2 * size, unused="pooler.")
+                module = pretrained.build_model(model_class, self.config, tensors, 2 * size, unused="pooler.")
             self._read_settings(files)
         self._runner = ExactModule(module.get_submodule(self.part).eval())
 

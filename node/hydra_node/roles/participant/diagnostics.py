@@ -37,8 +37,8 @@ from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.session.session import Session
 from hydra_node.system import allocator, extras, terminal
 from hydra_node.system.sandbox import confinement
-from hydra_node.system.sandbox.confinement import Grant, Reach
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once
+from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
+from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once
 
 MIN_FREE_BYTES = 2 * 10**9
 DETOUR_SECONDS = 6.0  # to search the local network for a host that has moved, and to connect to it
@@ -127,9 +127,9 @@ def check_sandbox() -> str:
     """
     try:
         call_once(partial(allocator.release_freed_memory), _SANDBOX_LIMITS)  # any call will do
-    except CouldNotCheckError as error:
+    except SandboxFailedError as error:
         raise HydraError(f"this machine cannot run a sandbox: {error.what}", remedy=error.remedy) from error
-    if shortfall := confinement.shortfall():
+    if shortfall := confinement.confinement_warning():
         return f"warning: {shortfall}"
     return "Landlock and seccomp keep jobs from your files, your processes and the network"
 
@@ -151,15 +151,15 @@ def check_devices() -> list[Finding]:
             outcome = f"will not be used: {fault}"
         else:
             speed = _format_speed(devices.speed(device))
-            outcome = f"passes the self-test; {speed}; {confinement.shortfall(Reach.OPENCL)}"
+            outcome = f"passes the self-test; {speed}; {confinement.confinement_warning(DeviceAccess.OPENCL)}"
         findings.append(Finding(device, f"{description} {outcome}"))
     return findings or [Finding("opencl", "no device; to use a GPU, install its vendor's OpenCL driver")]
 
 
 def _fault_in_sandbox(device: str) -> str:
     try:
-        fault = call_once(partial(devices.fault_of, device), _SANDBOX_LIMITS, Grant(Reach.OPENCL))
-    except CouldNotCheckError as error:
+        fault = call_once(partial(devices.fault_of, device), _SANDBOX_LIMITS, SandboxGrant(DeviceAccess.OPENCL))
+    except SandboxFailedError as error:
         fault = error.what
     return fault and f"its driver does not work in the sandbox that jobs run in ({fault})"
 

@@ -155,7 +155,7 @@ def _require_this_release(packed: bytes) -> None:
     """Raise OtherReleaseError if a link's first field, which no release may move, names another release."""
     match msgspec.msgpack.decode(packed):
         case [str(version), *_] if release.series_of(version) and not release.is_compatible(version):
-            raise release.mismatch("this link's network", version)
+            raise release.mismatch_error("this link's network", version)
 
 
 def _incomplete() -> InvalidLinkError:

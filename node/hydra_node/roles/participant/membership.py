@@ -78,7 +78,7 @@ def find_host(link: InvitationLink) -> InvitationLink:
     """
     address, reply = _greet(HostAccess(link.host_key, secrets.token_bytes(32), link.addresses))
     if not release.is_compatible(reply.release):
-        raise release.mismatch("this network", reply.release, owner="the host")
+        raise release.mismatch_error("this network", reply.release, owner="the host")
     return replace(link, addresses=host_connection.with_first(link.addresses, address))
 
 

@@ -97,7 +97,7 @@ def invite(session: Session) -> str:
 
 def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> NetworkJoined:
     """Join the network of a link as `configure_network` does, and then report the wallet's funds and the next step."""
-    confinement.warn_of_shortfall(session.note)
+    confinement.warn_if_unconfined(session.note)
     client = configure_network(session, link, rpc, replace=replace, name=name)
     joined = _describe_funds(client, session.wallet_name, session.address)
     session.report(joined)

@@ -376,7 +376,7 @@ class JobFinder:
         worker = self.options.worker
         model, samples = sandbox.open(self.host.ipfs, job.spec, worker)  # which runs the self-test of the device
         check_first_gradient(model, samples, job.spec.first_gradient)
-        return profiler.measure(model, samples, worker.cpu_limit)
+        return profiler.measure_throughput(model, samples, worker.cpu_limit)
 
 
 def on_demand_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:

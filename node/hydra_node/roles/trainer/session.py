@@ -24,7 +24,7 @@ from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.data.sampler_state import Ranges
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
-from hydra_node.compute.inputs import with_links
+from hydra_node.compute.inputs import max_stored_bytes
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.events import Notice, Step, Topic
@@ -470,7 +470,7 @@ async def download_rest(host: Host, job: StoredJob) -> None:
         if spec.steps * spec.global_batch < _MIN_PASSES * len(dataset):
             return
         # Pinning would download too, but in a thread that a pause could not cancel.
-        budget = DagBudget(host.store, with_links(dataset.nbytes))
+        budget = DagBudget(host.store, max_stored_bytes(dataset.nbytes))
         await race(host.reader.fetch_dag(dataset.cid, budget), _enforce(budget))
         await asyncio.to_thread(pin_inputs, host.ipfs, spec, f"training/{job.job_id}")
     except StorageError as error:

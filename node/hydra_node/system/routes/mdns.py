@@ -40,7 +40,7 @@ def _instance_of(host_key: bytes) -> str:
 
 
 @contextlib.asynccontextmanager
-async def announcing(key: Ed25519PrivateKey, host: str, port: int) -> AsyncIterator[None]:
+async def announce_host(key: Ed25519PrivateKey, host: str, port: int) -> AsyncIterator[None]:
     """Answer questions for the host with `key`, which is at the IPv4 address `host`. A failure is only logged."""
     host_key = key.public_key().public_bytes_raw()
     address = socket.inet_aton(host) + port.to_bytes(2)

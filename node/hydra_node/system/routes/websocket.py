@@ -71,7 +71,7 @@ async def _serve(url: str, ticket: str, far: socket.socket, opened: Future[None]
             else:
                 opened.set_result(None)
                 async with websocket:
-                    await carry(websocket, far)
+                    await forward_stream(websocket, far)
                     far.close()  # first, since closing the WebSocket waits for an answer
 
 
@@ -97,7 +97,9 @@ def _explain(error: aiohttp.ClientError | TimeoutError) -> OSError:
             return TimeoutError() if isinstance(error, TimeoutError) else ConnectionResetError()
 
 
-async def carry(websocket: aiohttp.ClientWebSocketResponse | web.WebSocketResponse, stream: socket.socket) -> None:
+async def forward_stream(
+    websocket: aiohttp.ClientWebSocketResponse | web.WebSocketResponse, stream: socket.socket
+) -> None:
     """Copy bytes both ways between a WebSocket and a non-blocking socket, until either ends. The caller closes both.
 
     Each direction holds one chunk at a time, so a slow reader slows the writer down, and fills no memory.

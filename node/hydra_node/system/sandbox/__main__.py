@@ -47,7 +47,7 @@ def _serve_one(replies: IO[bytes]) -> None:
 
 
 def _confine(parent_id: int, call_filter: str) -> None:
-    """End this process with its parent, and filter its system calls for a `Reach`, or "none".
+    """End this process with its parent, and filter its system calls for a `DeviceAccess`, or "none".
 
     Landlock has restricted its files since before the interpreter started.
     """
@@ -62,7 +62,7 @@ def _confine(parent_id: int, call_filter: str) -> None:
 
 def _answer(request: wire.Request, given: wire.Arrays, returned: wire.Arrays) -> wire.Outcome:
     try:
-        with allocator.collecting_rarely():
+        with allocator.infrequent_garbage_collection():
             function = pkgutil.resolve_name(request.function)
         types = wire.annotations_of(function)
         arguments = {name: wire.decode(value, types[name], given) for name, value in request.arguments.items()}

@@ -45,7 +45,7 @@ _INHERITED = re.compile(
 _WITHHELD = re.compile(r"PASSWORD|SECRET|TOKEN(?!IZERS)|KEY|_URL|CACHE_(DIR|PATH)")
 
 
-class Reach(StrEnum):
+class DeviceAccess(StrEnum):
     """The computing resources that a sandbox may access."""
 
     CPU = auto()
@@ -53,34 +53,34 @@ class Reach(StrEnum):
     """The sandbox may also use the GPU's device files, and start processes, which are confined like itself."""
 
     @classmethod
-    def of(cls, device: str) -> "Reach":
+    def of(cls, device: str) -> "DeviceAccess":
         """Return what a sandbox needs for a device such as "cpu" or "opencl:0"."""
         return cls.OPENCL if device.startswith("opencl") else cls.CPU
 
 
-class Grant(NamedTuple):
+class SandboxGrant(NamedTuple):
     """A sandbox's permissions, beyond its pipe, the installed code and a scratch folder.
 
     A child is used again only for an equal grant, because an input may have taken it over. Each job has its own
     `serve`, so no child passes from one job to another.
 
     Attributes:
-        reach: The computing resources that the sandbox may access.
+        device_access: The computing resources that the sandbox may access.
         folder: A folder that the sandbox may read and write. It is created if it is missing.
         serve: Answers the sandbox's `parent.ask`, in a thread of the parent. It may raise HydraError.
         kernels: Compiles Numba functions in the parent and returns them. The child gets a copy of their cache.
     """
 
-    reach: Reach = Reach.CPU
+    device_access: DeviceAccess = DeviceAccess.CPU
     folder: Path | None = None
     serve: Callable[[bytes], bytes] | None = None
     kernels: Callable[[], Sequence[Any]] = tuple
 
 
-NOTHING = Grant()
+EMPTY_GRANT = SandboxGrant()
 
 
-def shortfall(reach: Reach = Reach.CPU) -> str:
+def confinement_warning(device_access: DeviceAccess = DeviceAccess.CPU) -> str:
     """Return a warning that says what a sandbox is not kept from on this system, or "" if it is fully confined."""
     exploit = "a job that exploits a flaw in a library could"
     if not _is_linux():
@@ -98,7 +98,7 @@ def shortfall(reach: Reach = Reach.CPU) -> str:
             f"jobs are not confined without seccomp, so {exploit} use the network and your desktop's services;"
             " install libseccomp (on Debian and Ubuntu: libseccomp2)"
         )
-    if reach is Reach.OPENCL:
+    if device_access is DeviceAccess.OPENCL:
         return (
             f"OpenCL drivers need a wider sandbox, so {exploit} attack the driver, or start confined processes that"
             " escape the limits on time and memory; the device cpu allows neither"
@@ -106,9 +106,9 @@ def shortfall(reach: Reach = Reach.CPU) -> str:
     return ""
 
 
-def warn_of_shortfall(note: Callable[[str], None], reach: Reach = Reach.CPU) -> None:
-    """Pass any `shortfall` to `note`. Call this before a computer's owner is asked to agree to run jobs."""
-    if text := shortfall(reach):
+def warn_if_unconfined(note: Callable[[str], None], device_access: DeviceAccess = DeviceAccess.CPU) -> None:
+    """Pass any `confinement_warning` to `note`. Call this before a computer's owner is asked to agree to run jobs."""
+    if text := confinement_warning(device_access):
         note(f"warning: {text}")
 
 
@@ -120,7 +120,7 @@ def inherited_environment() -> dict[str, str]:
     return environment
 
 
-def launch(grant: Grant, scratch: Path, modules: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+def child_command(grant: SandboxGrant, scratch: Path, modules: Sequence[str]) -> tuple[list[str], dict[str, str]]:
     """Return the command line and the environment of a child that is confined as far as this system allows.
 
     Args:
@@ -129,13 +129,13 @@ def launch(grant: Grant, scratch: Path, modules: Sequence[str]) -> tuple[list[st
         modules: The modules that the child imports first. It can read their packages, wherever those are.
     """
     is_confined = _is_linux()
-    call_filter = grant.reach.value if is_confined and seccomp.is_available() else "none"
+    call_filter = grant.device_access.value if is_confined and seccomp.is_available() else "none"
     command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()), call_filter, *modules)
     environment = inherited_environment() | {"NUMBA_CACHE_DIR": str(scratch)}
     if not is_confined:
         return command, environment
 
-    rules = [*_system_rules(grant.reach), *_code_rules(modules), (str(scratch), FileAccess.WRITE)]
+    rules = [*_system_rules(grant.device_access), *_code_rules(modules), (str(scratch), FileAccess.WRITE)]
     if grant.folder is not None:
         rules.append((str(grant.folder.absolute()), FileAccess.WRITE))
     environment |= {
@@ -153,9 +153,9 @@ def _is_linux() -> bool:
     return sys.platform == "linux"
 
 
-def _system_rules(reach: Reach) -> Rules:
+def _system_rules(device_access: DeviceAccess) -> Rules:
     groups = [(_SYSTEM_FILES, FileAccess.READ), (_LOADERS, FileAccess.RUN), ("dev/null", FileAccess.DEVICE)]
-    if reach is Reach.OPENCL:
+    if device_access is DeviceAccess.OPENCL:
         groups += [(_DRIVER_FILES, FileAccess.READ), (_LINKERS, FileAccess.RUN), (_DRIVER_DEVICES, FileAccess.DEVICE)]
         groups += [("dev/dri", FileAccess.READ_DIR)]
     rules: Rules = []

@@ -20,7 +20,7 @@ def pipe() -> IO[bytes]:
 
 
 def ask(query: bytes) -> bytes:
-    """Return the answer of the parent's `Grant.serve`, or raise its HydraError. Works only during a call."""
+    """Return the answer of the parent's `SandboxGrant.serve`, or raise its HydraError. Works only during a call."""
     with _asking:
         wire.send(pipe(), wire.Query(query), [])
         message, _ = wire.receive(sys.stdin.buffer)

@@ -1,7 +1,7 @@
 """Call functions in a child process that is killed when it exceeds its time or memory.
 
 A thread cannot be stopped, and one call into C can hold the GIL for hours. A process can always be killed. On Linux it
-is also confined to its `Grant`, which contains an input that exploits a library.
+is also confined to its `SandboxGrant`, which contains an input that exploits a library.
 
 Example:
     >>> with Sandbox() as sandbox:
@@ -32,7 +32,7 @@ from hydra_node.errors import HydraError, printable
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import KILL, WAKE_SECONDS, spawn
 from hydra_node.system.sandbox import confinement, wire
-from hydra_node.system.sandbox.confinement import NOTHING, Grant
+from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
 from hydra_node.system.sandbox.scratch import Scratch
 
 POLL_SECONDS = 0.05
@@ -49,11 +49,11 @@ T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 
-class CouldNotCheckError(HydraError):
+class SandboxFailedError(HydraError):
     """A sandbox crashed or was killed. This machine may be the cause, so it proves nothing about the input."""
 
 
-class LimitExceededError(CouldNotCheckError):
+class LimitExceededError(SandboxFailedError):
     """A sandbox was killed because of its time or its memory."""
 
 
@@ -76,12 +76,12 @@ class CallLimits(NamedTuple):
 class _Setup(NamedTuple):
     """What cannot change once a child runs. Its right to the grant's folder does not pass to a new one of that name."""
 
-    grant: Grant
+    grant: SandboxGrant
     environment: dict[str, str]
     folder_inode: int | None
 
     @classmethod
-    def of(cls, grant: Grant) -> Self:
+    def of(cls, grant: SandboxGrant) -> Self:
         inode = None
         if grant.folder is not None:
             inode = private_directory(grant.folder).stat().st_ino
@@ -112,17 +112,17 @@ class SandboxProcess:
         self._calling = threading.Lock()
 
     @classmethod
-    def start(cls, grant: Grant, *modules: str) -> Self:
+    def start(cls, grant: SandboxGrant, *modules: str) -> Self:
         """Start a process that is confined to `grant`, and imports `modules` before its first call.
 
         Raises:
-            CouldNotCheckError: The disk is full, or the system starts no more processes.
+            SandboxFailedError: The disk is full, or the system starts no more processes.
         """
         setup = _Setup.of(grant)
         threads = ThreadPoolExecutor(3, "sandbox")
         with _starting():
             scratch = Scratch.create()
-            command, environment = confinement.launch(grant, scratch.folder, modules)
+            command, environment = confinement.child_command(grant, scratch.folder, modules)
             # Not this process's standard error: a child could read a terminal through it, or erase a log file.
             pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
             try:
@@ -149,12 +149,12 @@ class SandboxProcess:
         """Return the result of a call, or the HydraError that it raised. See `Sandbox.call` for the arguments.
 
         Raises:
-            CouldNotCheckError: The child has failed, and must be killed.
+            SandboxFailedError: The child has failed, and must be killed.
         """
         kernels = self.setup.grant.kernels()  # not under the lock, or `kill` would wait for the compiler
         with self._calling:
             if self.process.poll() is not None:
-                raise CouldNotCheckError(f"its process ended with status {self.process.returncode}")
+                raise SandboxFailedError(f"its process ended with status {self.process.returncode}")
             if not self._has_kernels:
                 with _starting():
                     self._scratch.add_kernels(kernels)
@@ -213,7 +213,7 @@ class SandboxProcess:
                 self.interrupt()
                 raise failure
 
-    def _failure(self, limits: CallLimits, seconds: float, stuck_seconds: float) -> CouldNotCheckError | None:
+    def _failure(self, limits: CallLimits, seconds: float, stuck_seconds: float) -> SandboxFailedError | None:
         if seconds > limits.seconds:
             unit = "s" if limits.clock is TimeBasis.WALL else "s of CPU time"
             return LimitExceededError(f"it took more than {limits.seconds:,.0f} {unit}")
@@ -221,7 +221,7 @@ class SandboxProcess:
         if self.memory() > limits.memory:
             return LimitExceededError(f"it took more than {limits.memory / 1e6:,.0f} MB of memory")
         if stuck_seconds > STUCK_SECONDS:
-            return CouldNotCheckError(f"its process did nothing for {STUCK_SECONDS:,.0f} s")
+            return SandboxFailedError(f"its process did nothing for {STUCK_SECONDS:,.0f} s")
         return None
 
     def _user_seconds(self) -> float:
@@ -246,14 +246,14 @@ class SandboxProcess:
                 result: T = wire.decode(outcome.value, wire.annotations_of(call.func)["return"], returned)
                 return result
         except (EOFError, OSError):
-            raise CouldNotCheckError(f"its process ended with status {self.process.wait()}") from None
+            raise SandboxFailedError(f"its process ended with status {self.process.wait()}") from None
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            raise CouldNotCheckError(f"its process sent a malformed reply ({error})") from error
+            raise SandboxFailedError(f"its process sent a malformed reply ({error})") from error
         if isinstance(outcome, wire.Crashed):
             if outcome.traceback.rstrip().rpartition("\n")[2].startswith(f"OSError: [Errno {errno.ENOSPC}]"):
-                raise CouldNotCheckError("the disk is full") from OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+                raise SandboxFailedError("the disk is full") from OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             _log.warning("%s failed in its sandbox: %s", name, outcome.traceback)
-            raise CouldNotCheckError(f"it failed with {outcome.name}")  # may be published, so no paths or URLs
+            raise SandboxFailedError(f"it failed with {outcome.name}")  # may be published, so no paths or URLs
         return outcome
 
     def _serve_until_reply(self, limits: CallLimits) -> tuple[wire.Reply, wire.Arrays]:
@@ -268,7 +268,7 @@ class SandboxProcess:
     def _answer(self, query: wire.Query) -> bytes | wire.Raised:
         serve = self.setup.grant.serve
         if serve is None:
-            raise CouldNotCheckError("its process asked for something that it was not granted")
+            raise SandboxFailedError("its process asked for something that it was not granted")
         # `kill` waits for this thread, perhaps on the very event loop that the block store needs in order to answer.
         serving = self.threads.submit(serve, query.body)
         while not wait([serving], POLL_SECONDS).done:
@@ -290,7 +290,7 @@ class Sandbox:
     Calls take turns, and each finds what earlier ones have cached in the same child.
     """
 
-    def __init__(self, grant: Grant = NOTHING) -> None:
+    def __init__(self, grant: SandboxGrant = EMPTY_GRANT) -> None:
         self._grant = grant
         self._child: SandboxProcess | None = None
         self._turn = asyncio.Lock()
@@ -303,7 +303,7 @@ class Sandbox:
             limits: When to kill the child.
 
         Raises:
-            CouldNotCheckError: The child exceeded a limit, crashed, or raised something other than a HydraError.
+            SandboxFailedError: The child exceeded a limit, crashed, or raised something other than a HydraError.
             HydraError: The function raised it.
         """
         async with self._turn:
@@ -338,13 +338,13 @@ class Sandbox:
         self.close()
 
 
-def start_in_advance(grant: Grant, *modules: str) -> None:
+def start_in_advance(grant: SandboxGrant, *modules: str) -> None:
     """Have a child import `modules` while the caller fetches its input. Does nothing if a child is already idle."""
     if not _idle:
         _keep_idle(SandboxProcess.start(grant, *modules))
 
 
-def call_once(call: partial[T], limits: CallLimits, grant: Grant = NOTHING) -> T:
+def call_once(call: partial[T], limits: CallLimits, grant: SandboxGrant = EMPTY_GRANT) -> T:
     """Like `Sandbox.call` for blocking code. No process remains."""
     child = _obtain_child(grant, call)
     try:
@@ -365,7 +365,7 @@ def _starting() -> Iterator[None]:
         yield
     except OSError as error:
         remedy = "free up memory and disk space, or set TMPDIR to a writable folder"
-        raise CouldNotCheckError(f"its process could not start ({error.strerror})", remedy=remedy) from error
+        raise SandboxFailedError(f"its process could not start ({error.strerror})", remedy=remedy) from error
 
 
 def _keep_idle(child: SandboxProcess) -> None:
@@ -393,7 +393,7 @@ def _take_idle(child: SandboxProcess) -> bool:
     return timer is not None
 
 
-def _obtain_child(grant: Grant, call: partial[T]) -> SandboxProcess:
+def _obtain_child(grant: SandboxGrant, call: partial[T]) -> SandboxProcess:
     setup = _Setup.of(grant)
     for child in reversed(list(_idle)):
         if child.setup != setup or not _take_idle(child):

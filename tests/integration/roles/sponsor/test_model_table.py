@@ -114,7 +114,7 @@ def test_long_padded_texts_train_a_16_bit_model_as_each_would_alone(name, tmp_pa
     module = trained(model, TransformersRecipe(recipe.task, recipe.lora, trained_tokens=special_tokens))
     widened = copy.deepcopy(module).float()
     assert_same_gradient(module, language_loss, batch, widened, loss_of_each_text_alone)
-    with eager.controlled(None):  # as in the comparison before the escrow
+    with eager.graph_precision(None):  # as in the comparison before the escrow
         losses = language_loss(module, batch)["loss"]
         losses.sum().backward()
     torch.testing.assert_close(losses, loss_of_each_text_alone(widened, batch), rtol=1e-4, atol=0)

@@ -80,7 +80,7 @@ def measure(ipfs, models, holdout):
     with ExitStack() as stack:
         opened = [stack.enter_context(open_candidates(ipfs, each)) for each in models]
         contenders = [contender for each in opened for contender in each.contenders(with_alternative=False)]
-        return comparison.measure(ipfs, contenders, holdout, print)
+        return comparison.evaluate_on_test_set(ipfs, contenders, holdout, print)
 
 
 def scores(outcome):
@@ -124,7 +124,7 @@ def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
     assert before.worst.name == "label=ant"
     verdicts = {each.name: each.change.verdict for each in after.slices}
     assert (verdicts["label=ant"], verdicts["label=cat"]) == ("better", "within chance")
-    assert "better: label=ant;" in outcome_text.for_terminal(after)
+    assert "better: label=ant;" in outcome_text.format_for_terminal(after)
 
     export_folder(ipfs, second, Path("out"), after)
     assert predictions(Path("out"), rows) == [row["label"] for row in rows]

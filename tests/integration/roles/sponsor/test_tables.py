@@ -59,7 +59,7 @@ def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_p
     assert re.search(r"baseline, cross-validated: .*, root mean squared error", exported.message)
     card = (tmp_path / "out" / "README.md").read_text()
     assert "trained model: root mean squared error" in card
-    assert "| root mean squared error |" in outcome_text.for_card(outcome)
+    assert "| root mean squared error |" in outcome_text.format_for_card(outcome)
 
 
 @pytest.mark.slow

@@ -5,7 +5,14 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 
-from hydra_node.compute.data.sampler_state import InvalidPlanError, RetryRange, SamplerState, length, merged, without
+from hydra_node.compute.data.sampler_state import (
+    InvalidPlanError,
+    RetryRange,
+    SamplerState,
+    count_positions,
+    merge_ranges,
+    subtract_ranges,
+)
 from tests.support.training.positions import trained_positions
 
 PEERS = ("a", "b", "c", "d")
@@ -39,7 +46,7 @@ def test_every_position_is_trained_once_pending_or_skipped(schedule: list) -> No
     trained: list[int] = []
     for weights, absent, forgotten in schedule:
         planned = sampler_state.plan(cut(weights))
-        assert sum(map(length, planned.values())) <= BATCH
+        assert sum(map(count_positions, planned.values())) <= BATCH
         recorded = {peer: ranges for peer, ranges in planned.items() if peer not in forgotten}
         contributors = set(recorded) - absent
         trained += [p for peer in contributors for p in positions(recorded[peer])]
@@ -124,5 +131,5 @@ ranges = st.lists(st.tuples(st.integers(0, 30), st.integers(0, 30)), max_size=6)
 
 @given(ranges, ranges)
 def test_range_operations_match_set_operations(left: list, right: list) -> None:
-    assert positions(merged(left)) == sorted(set(positions(left)))
-    assert positions(without(left, right)) == sorted(set(positions(left)) - set(positions(right)))
+    assert positions(merge_ranges(left)) == sorted(set(positions(left)))
+    assert positions(subtract_ranges(left, right)) == sorted(set(positions(left)) - set(positions(right)))

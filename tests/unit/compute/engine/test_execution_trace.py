@@ -49,7 +49,7 @@ def traced(name):
         values = torch.randint(50, (SAMPLES, *shape)) if name == "embedding" else torch.randn(SAMPLES, *shape)
     batch = {"X": values, "y": torch.arange(SAMPLES) % 3}
     graph, constants = tracing.trace_gradient(module, classify, batch)
-    trainable, frozen = tracing.state(module)
+    trainable, frozen = tracing.state_arrays(module)
     inputs = {f"batch/{feed}": to_array(tensor) for feed, tensor in batch.items()}
     inputs |= {"weight": np.ones(SAMPLES, np.float32), "key": np.arange(SAMPLES, dtype=np.int32)}
     return graph, inputs | trainable | frozen | constants
@@ -84,7 +84,7 @@ def test_samples_whose_gradients_cancel_still_leave_a_trace():
     graph, _ = tracing.trace_gradient(module, lambda model, rows: model(rows["x"]).tanh()[:, 0] * rows["sign"], batch)
     inputs = {f"batch/{feed}": to_array(tensor) for feed, tensor in batch.items()}
     inputs["weight"] = np.ones(2, np.float32)
-    outputs = run_everywhere(with_trace(graph), inputs | tracing.state(module)[0])
+    outputs = run_everywhere(with_trace(graph), inputs | tracing.state_arrays(module)[0])
     assert outputs.pop("trace")[-1] > 0
     assert not any(output.any() for output in outputs.values())
 

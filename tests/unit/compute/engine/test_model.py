@@ -41,7 +41,7 @@ DATA = digits_samples(0, 150)
 
 
 def test_gradient_and_evaluation_are_close_to_plain_torch() -> None:
-    samples = DATA.head(37).read_all()  # the last micro-batch is mostly padding
+    samples = DATA.first(37).read_all()  # the last micro-batch is mostly padding
     module = mlp([64, 64, 10], scale=1 / 16)
     logits, labels = module(torch.from_numpy(samples.tensors["X"])), torch.from_numpy(samples.tensors["y"]).long()
     loss = functional.cross_entropy(logits, labels)
@@ -70,7 +70,7 @@ def test_weighted_mean_of_local_gradients_is_the_global_gradient_even_with_dropo
 
 
 def test_dropout_differs_between_epochs_and_is_off_in_evaluation() -> None:
-    model, one = FlatModel.of(digits_program(dropout=0.3)), DATA.head(1)
+    model, one = FlatModel.of(digits_program(dropout=0.3)), DATA.first(1)
     first, second = (one.draw(Sampler(5, 1), [(epoch, epoch + 1)]) for epoch in range(2))
     assert not np.array_equal(model.gradient(first).vector, model.gradient(second).vector)
     without_dropout = list(FlatModel.of(digits_program()).score_each(first))

@@ -18,13 +18,13 @@ from torch.nn import functional
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import InvalidSamplesError, LazySamples, Samples
 from hydra_node.compute.engine import serialization
-from hydra_node.compute.engine.manifest import Bucket, cut
+from hydra_node.compute.engine.manifest import Bucket, split_into_micro_batches
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import (
     InsufficientMemoryError,
     build_model_within_memory,
     mean_operations,
-    measure,
+    measure_throughput,
     state_bytes,
     working_bytes,
     worst_step_operations,
@@ -90,7 +90,10 @@ def test_a_long_text_drags_along_neither_short_ones_nor_copies_of_itself() -> No
 
 def test_of_equally_cheap_cuts_the_one_that_starts_with_the_shorter_bucket_is_taken() -> None:
     short, long = Bucket(length=4, rows=1, cost=5), Bucket(length=8, rows=2, cost=10)
-    assert list(cut([short, long], np.array([1, 2]))) == [(short, slice(0, 1)), (short, slice(1, 2))]
+    assert list(split_into_micro_batches([short, long], np.array([1, 2]))) == [
+        (short, slice(0, 1)),
+        (short, slice(1, 2)),
+    ]
 
 
 def test_no_choice_of_buckets_is_cheaper_than_the_cut() -> None:
@@ -105,7 +108,7 @@ def test_no_choice_of_buckets_is_cheaper_than_the_cut() -> None:
                 if len(slots) >= 6 and (lengths <= slots[-6:]).all():
                     sufficient_costs.append(sum(bucket.cost for bucket in chosen))
 
-        found = list(cut(buckets, lengths))
+        found = list(split_into_micro_batches(buckets, lengths))
         assert sum(bucket.cost for bucket, _ in found) == min(sufficient_costs)
         assert [index for _, part in found for index in range(6)[part]] == list(range(6))
         assert all(len(lengths[part]) <= each.rows and lengths[part].max() <= each.length for each, part in found)
@@ -148,7 +151,7 @@ def test_a_graph_that_only_large_batches_select_lowers_the_measured_speed(monkey
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
     model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient, cpu_seconds=lambda: clock))
-    speed = measure(model, LazySamples(30, lambda indices: texts(*[4] * len(indices))))
+    speed = measure_throughput(model, LazySamples(30, lambda indices: texts(*[4] * len(indices))))
     assert speed <= 4.01 * 3 / 1000
 
 
@@ -164,7 +167,7 @@ def test_large_shapes_do_not_make_a_job_look_slow(monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
     model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient, cpu_seconds=lambda: clock))
-    assert measure(model, LazySamples(30, lambda indices: texts(4).take(0 * indices))) == pytest.approx(16)
+    assert measure_throughput(model, LazySamples(30, lambda indices: texts(4).take(0 * indices))) == pytest.approx(16)
 
 
 def test_a_validator_counts_the_empty_rows_of_a_step() -> None:

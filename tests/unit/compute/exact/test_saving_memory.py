@@ -36,7 +36,7 @@ def test_recomputation_changes_no_bit_and_keeps_few_activations(layers):
         module, batch = nn.Sequential(*blocks), {"x": torch.randn(2, 48, 16)}
     graph, constants = tracing.trace_gradient(module, square, batch)
     kept, recomputed = with_trace(graph), with_trace(with_recomputation(graph))
-    inputs = tracing.state(module)[0] | constants | {"batch/x": batch["x"].numpy()}
+    inputs = tracing.state_arrays(module)[0] | constants | {"batch/x": batch["x"].numpy()}
     inputs |= {"weight": np.ones(2, np.float32), "key": np.arange(2, dtype=np.int32)}
     expected = executor({}).run(kept, inputs)
     for name, output in executor({}).run(recomputed, inputs).items():

@@ -21,7 +21,7 @@ def test_a_job_beyond_the_memory_limit_is_refused(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr("psutil.Process", Process)
     program = digits_program()
     needed = 50_000_000 + profiler.state_bytes(program.spec) + profiler.working_bytes(program)
-    assert profiler.measure(profiler.build_model_within_memory(program, "cpu", needed), DATA) > 0
+    assert profiler.measure_throughput(profiler.build_model_within_memory(program, "cpu", needed), DATA) > 0
     with pytest.raises(InsufficientMemoryError, match="memory_limit"):
         profiler.build_model_within_memory(program, "cpu", needed - 1)
 
@@ -44,5 +44,5 @@ def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
             self._waits = 0.0
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
-    assert profiler.measure(cast(FlatModel, Prepared()), DATA) == pytest.approx(1000)
-    assert profiler.measure(cast(FlatModel, Prepared()), DATA, cpu_limit=0.2) == pytest.approx(200)
+    assert profiler.measure_throughput(cast(FlatModel, Prepared()), DATA) == pytest.approx(1000)
+    assert profiler.measure_throughput(cast(FlatModel, Prepared()), DATA, cpu_limit=0.2) == pytest.approx(200)

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 
 from hydra_node.ipfs.kubo.piped import BlockService
-from hydra_node.system.sandbox.confinement import Grant
+from hydra_node.system.sandbox.confinement import SandboxGrant
 from hydra_validator.audit import job_resources
 from tests.support.validator.recorded_job import RecordedJob, recorded_job
 
-_current: dict[str, Grant] = {}
+_current: dict[str, SandboxGrant] = {}
 
 
 def _serve_current(query: bytes) -> bytes:
@@ -23,13 +23,13 @@ def _serve_current(query: bytes) -> bytes:
 def shared_children(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> None:
     """Give all tests' jobs equal grants, so that they share their children, which take seconds to start."""
 
-    def shared(*fields: Any) -> Grant:
-        grant = _current["grant"] = Grant(*fields)
+    def shared(*fields: Any) -> SandboxGrant:
+        grant = _current["grant"] = SandboxGrant(*fields)
         return grant._replace(folder=tmp_path_factory.getbasetemp(), serve=_serve_current)
 
     blocks = functools.cache(BlockService)  # one for all `JobResources` of a test
     monkeypatch.setattr(job_resources, "BlockService", blocks)
-    monkeypatch.setattr(job_resources, "Grant", shared)
+    monkeypatch.setattr(job_resources, "SandboxGrant", shared)
 
 
 @pytest.fixture

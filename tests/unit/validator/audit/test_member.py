@@ -14,7 +14,7 @@ from hydra_node.chain.bindings.events import Certified, TrainerBanned
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.runner.journal import JournalStatus, PeerActivity
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.audit import member
 from hydra_validator.audit.backlog import ReplaySampler
 from hydra_validator.audit.member import CommitteeMember
@@ -117,7 +117,7 @@ async def test_a_drawn_step_outlasts_its_certification_a_crashed_replay_and_the_
     job.certify(swarm, [false])
 
     await job.resources.compute("sabotage", partial(crash_in, "hydra_validator.audit.sandboxed.replay_in_parts"))
-    with pytest.raises(CouldNotCheckError):
+    with pytest.raises(SandboxFailedError):
         await started._replayer.replay_next()
     assert not started._certifier.culprits and not started.has_finished
 

@@ -27,7 +27,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
 from hydra_node.runner.accusations import Judgment
 from hydra_node.runner.replay import Offense
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
+from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.replay_queue import ReplayQueue
 from hydra_validator.audit.settlement import JudgedAccusation, VoterReport
@@ -218,7 +218,7 @@ async def test_a_juror_that_cannot_run_the_model_casts_the_same_ballot(job: Reco
     with contextlib.closing(job.new_resources()) as resources:
         await resources.compute("sabotage", partial(crash_in, "hydra_node.runner.accusations.replay"))
         unable = await round_.load(resources, round_.opened)
-        with pytest.raises(CouldNotCheckError, match="accusation 0"):  # a member backs only what it has replayed
+        with pytest.raises(SandboxFailedError, match="accusation 0"):  # a member backs only what it has replayed
             await job.result(unable, vote_of(round_, report))
         assert await job.result(unable, vote_of(round_, report, by_jury=True)) == expected
 
@@ -279,9 +279,9 @@ async def test_outsiders_can_waste_the_time_of_only_one_replay_between_votes(job
     second, by_member = (job.accuse_file(first.cid, name) for name in ("another wallet", "member"))
     await resources.compute("sabotage", partial(plant, "hydra_node.runner.accusations.judge", "", "hang"))
     resources._replay_limits = resources._replay_limits._replace(seconds=0.2)
-    with pytest.raises(CouldNotCheckError, match="took more than"):
+    with pytest.raises(SandboxFailedError, match="took more than"):
         await resources.judgment(first, in_vote=False)
-    with pytest.raises(CouldNotCheckError, match="waits for the next vote"):
+    with pytest.raises(SandboxFailedError, match="waits for the next vote"):
         await resources.judgment(second, in_vote=False)
     assert not resources.is_postponed(by_member)
 
@@ -363,7 +363,7 @@ async def test_a_committee_cannot_hide_a_false_document_behind_a_sandbox_failure
     assert await judge._check(ProposedResult(vote_of(round_), replace(true, evidence_cid=cid))) is expected
 
 
-@pytest.mark.parametrize("error", [CouldNotCheckError, InsufficientMemoryError])
+@pytest.mark.parametrize("error", [SandboxFailedError, InsufficientMemoryError])
 async def test_a_committee_cannot_escape_an_appeal_by_hearing_an_accusation_that_nobody_can_replay(
     job: RecordedJob, monkeypatch: pytest.MonkeyPatch, error: type[Exception]
 ) -> None:
@@ -406,7 +406,7 @@ async def test_a_validator_without_a_sandbox_does_not_appeal_a_true_dismissal(
 
 
 def judge_without_sandbox(
-    job: RecordedJob, monkeypatch: pytest.MonkeyPatch, error: type[Exception] = CouldNotCheckError
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch, error: type[Exception] = SandboxFailedError
 ) -> TrainingJudge:
     monkeypatch.setattr("hydra_validator.committee.judge.job_state", lambda *_: Mock(validator_fee=1))
     monkeypatch.setattr(job.resources, "compute", AsyncMock(side_effect=error("it failed")))

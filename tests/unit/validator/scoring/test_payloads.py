@@ -24,7 +24,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
-from hydra_node.system.sandbox.confinement import NOTHING
+from hydra_node.system.sandbox.confinement import EMPTY_GRANT
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import Payloads, Reveal
 from hydra_validator.committee.downloads import read_file
@@ -53,7 +53,7 @@ def revealed(found: tuple[items.Item, ...], count: int | None = None) -> Reveal:
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
-    scoring: Any = SimpleNamespace(job_id=1, policy=POLICY, scheduler=SandboxScheduler(), grant=NOTHING)
+    scoring: Any = SimpleNamespace(job_id=1, policy=POLICY, scheduler=SandboxScheduler(), grant=EMPTY_GRANT)
     return Payloads(host, scoring, stall_seconds)
 
 

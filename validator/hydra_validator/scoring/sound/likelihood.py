@@ -64,11 +64,11 @@ class SentenceScorer:
         """
         torch.backends.mkldnn.enabled = False  # type: ignore[assignment]
         torch.set_num_threads(1)
-        with pretrained.library_errors("load the speech model"):
+        with pretrained.translate_library_errors("load the speech model"):
             config = pretrained.parse_config(files["config.json"])
             tensors = safetensors.torch.load(files["model.safetensors"])
             size = sum(each.numel() for each in tensors.values())
-            self.model: Any = pretrained.build(transformers.WhisperModel, config, tensors, 2 * size)
+            self.model: Any = pretrained.build_model(transformers.WhisperModel, config, tensors, 2 * size)
             self.tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
         self.model.eval().requires_grad_(False)
         # The embeddings are half of the model, and Whisper was published with 16 bits, so this loses nothing.

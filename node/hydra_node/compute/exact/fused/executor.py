@@ -19,11 +19,11 @@ import numpy as np
 
 from hydra_node.compute.exact.execution import CPU, Executor, GraphRun, cancellation_check
 from hydra_node.compute.exact.fused import jit, machine, planner
-from hydra_node.compute.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR_BYTES, Chain, pieces
+from hydra_node.compute.exact.fused.instructions import REGISTERS, SCRATCH_BYTES, VECTOR_BYTES, Chain, ceil_div
 from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen, encoding_of, encodings_of, stored_array, widen
-from hydra_node.system.allocator import collecting_rarely
+from hydra_node.system.allocator import infrequent_garbage_collection
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 OPERATIONS_PER_PART = 1 << 35  # about a second. Compiled code notices neither Ctrl-C nor a canceled step.
@@ -96,7 +96,7 @@ class FusedExecutor(Executor):
                 self._link(plan)
                 self._linked.add(graph)
         threads = min(self._threads, 1 + graph.operations // OPERATIONS_PER_THREAD)
-        count = pieces(plan.instructions, 1 + graph.operations // OPERATIONS_PER_PART)
+        count = ceil_div(plan.instructions, 1 + graph.operations // OPERATIONS_PER_PART)
         for code in _parts(plan, count):
             cancellation_check.get()()
             _run(code, count, buffers, threads)
@@ -158,7 +158,7 @@ def _allocate(size: int) -> Array:
 def compile_machine() -> None:
     """Compile `machine.run`, or load it from Numba's cache."""
     no_words = np.zeros(0, np.int64)
-    with collecting_rarely():
+    with infrequent_garbage_collection():
         machine.run(no_words, no_words, 0, 0, np.zeros((0, 2), np.int64))
 
 

@@ -154,7 +154,7 @@ class ScatterAdd(Struct, frozen=True):
 Instruction = Map | Pack | Matmul | Reduce | Gather | ScatterAdd
 
 
-def pieces(length: int, size: int) -> int:
+def ceil_div(length: int, size: int) -> int:
     """Return how many pieces of `size` it takes to cover `length`."""
     return -(-length // size)
 
@@ -162,7 +162,7 @@ def pieces(length: int, size: int) -> int:
 def packed_bytes(matrix: View) -> int:
     """Return the size of a matrix (batch, rows, depth) in packed form."""
     batch, rows, depth = matrix.shape
-    return batch * pieces(rows, LANES) * VECTOR_BYTES * (pieces(depth, BLOCK) + pieces(depth, 2))
+    return batch * ceil_div(rows, LANES) * VECTOR_BYTES * (ceil_div(depth, BLOCK) + ceil_div(depth, 2))
 
 
 HEADER = 4
@@ -294,7 +294,7 @@ def encode(instruction: Instruction, nest: LoopNest | None = None) -> list[int]:
             arguments = [size, 0, nest.width, nest.height] if nest else [size, 0, 0, 0]
             for step in steps:
                 arguments += _step(step)
-            return _with_header(Kind.MAP, pieces(size, ELEMENTS_PER_CLAIM), ELEMENTS_PER_CLAIM, arguments)
+            return _with_header(Kind.MAP, ceil_div(size, ELEMENTS_PER_CLAIM), ELEMENTS_PER_CLAIM, arguments)
         case Pack():
             return _pack(instruction)
         case Matmul():
@@ -310,7 +310,7 @@ def encode(instruction: Instruction, nest: LoopNest | None = None) -> list[int]:
 
 
 def _with_header(kind: Kind, units: int, elements_per_unit: int, arguments: Sequence[int]) -> list[int]:
-    grain = pieces(ELEMENTS_PER_CLAIM, elements_per_unit)
+    grain = ceil_div(ELEMENTS_PER_CLAIM, elements_per_unit)
     return [HEADER + len(arguments), kind, units, grain, *arguments]
 
 
@@ -341,13 +341,13 @@ def _lookup(rows: Elements, index: Elements, result: Place) -> list[int]:
 
 def _pack(pack: Pack) -> list[int]:
     batch, rows, depth = pack.matrix.view.shape
-    units = batch * pieces(rows, LANES) * pieces(depth, BLOCK)
+    units = batch * ceil_div(rows, LANES) * ceil_div(depth, BLOCK)
     arguments = [*_matrix(pack.matrix), *pack.result, pack.matrix.encoding]
     return _with_header(Kind.PACK, units, LANES * min(depth, BLOCK), arguments)
 
 
 def _matmul(product: Matmul) -> list[int]:
-    left_panels, right_panels = pieces(product.rows, LANES), pieces(product.columns, LANES)
+    left_panels, right_panels = ceil_div(product.rows, LANES), ceil_div(product.columns, LANES)
     cached_panels = max(2, _BAND_BYTES // (2 * LANES * product.depth))
     if right_panels <= cached_panels:
         # A small right matrix, as in attention or an adapter, stays in the cache, so the result is written in order.
@@ -355,18 +355,18 @@ def _matmul(product: Matmul) -> list[int]:
     else:
         # A band of left panels stays in the second-level cache while all right panels pass by.
         band, span = min(left_panels, cached_panels), TILE_PANELS
-    units = product.batch * pieces(left_panels, band) * pieces(right_panels, span)
-    elements = band * span * LANES * LANES * pieces(product.depth, _PRODUCTS_PER_ELEMENT)
+    units = product.batch * ceil_div(left_panels, band) * ceil_div(right_panels, span)
+    elements = band * span * LANES * LANES * ceil_div(product.depth, _PRODUCTS_PER_ELEMENT)
     arguments = [*product.left, *product.right, *product.result]
     arguments += [product.rows, product.columns, product.depth, band, span, product.row_stride]
-    return _with_header(Kind.MATMUL, units, pieces(elements, 4), arguments)
+    return _with_header(Kind.MATMUL, units, ceil_div(elements, 4), arguments)
 
 
 def _reduce(reduction: Reduce) -> list[int]:
     view = reduction.matrix.view
     batch, rows, depth = view.shape
     panels = _COLUMN_PANELS if view.strides[1] == 1 else 1
-    units = batch * pieces(rows, panels * LANES)
+    units = batch * ceil_div(rows, panels * LANES)
     arguments = [*_matrix(reduction.matrix), *reduction.result, reduction.opcode, panels]
     return _with_header(Kind.REDUCE, units, panels * LANES * depth, arguments)
 
@@ -374,7 +374,7 @@ def _reduce(reduction: Reduce) -> list[int]:
 def _scatter_add(scatter: ScatterAdd) -> list[int]:
     count, width = scatter.rows.view.shape
     # Each unit scans the whole index, which only pays off for wide rows.
-    share = pieces(scatter.length, min(_MAX_SCATTER_SHARES, pieces(width, LANES)))
+    share = ceil_div(scatter.length, min(_MAX_SCATTER_SHARES, ceil_div(width, LANES)))
     arguments = _lookup(scatter.rows, scatter.index, scatter.result)
     arguments += [scatter.length, width, scatter.dtype is DType.FLOAT, share]
-    return _with_header(Kind.SCATTER_ADD, pieces(scatter.length, share), share * width + count, arguments)
+    return _with_header(Kind.SCATTER_ADD, ceil_div(scatter.length, share), share * width + count, arguments)

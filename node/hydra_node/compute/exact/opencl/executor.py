@@ -9,7 +9,7 @@ import numpy as np
 import pyopencl as cl
 
 from hydra_node.compute.exact.execution import DeviceError, Executor
-from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, pieces
+from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, ceil_div
 from hydra_node.compute.exact.fused.planner import Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.opencl import drivers, renderer
@@ -104,7 +104,7 @@ class OpenCLExecutor(Executor):
         parameters = [table, struct.pack("I", launch.at), *(buffers[slot] for slot in launch.buffers)]
         for index, parameter in enumerate(parameters):
             kernel.set_arg(index, parameter)
-        items = pieces(launch.items, GROUP) * GROUP
+        items = ceil_div(launch.items, GROUP) * GROUP
         return cl.enqueue_nd_range_kernel(self._queue, kernel, (items,), (GROUP,))
 
     def _provide_arena(self, size: int) -> None:

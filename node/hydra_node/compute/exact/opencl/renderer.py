@@ -33,7 +33,7 @@ from hydra_node.compute.exact.fused.instructions import (
     Reduce,
     ScatterAdd,
     Store,
-    pieces,
+    ceil_div,
 )
 from hydra_node.compute.exact.graph import Array, DType, Graph, Operator
 from hydra_node.compute.exact.weights import Encoding
@@ -297,20 +297,20 @@ class _Renderer:
 
     def _pack(self, pack: Pack) -> None:
         batch, rows, depth = pack.matrix.view.shape
-        groups = batch * pieces(rows, LANES) * pieces(depth, BLOCK)
+        groups = batch * ceil_div(rows, LANES) * ceil_div(depth, BLOCK)
         arguments = [*self._matrix(pack.matrix), pack.matrix.encoding, _index(pack.result)]
         self._launch("pack", arguments, [pack.matrix.place, pack.result], groups * GROUP)
 
     def _matmul(self, product: Matmul) -> None:
         tile = SIDE * MICRO
-        groups = product.batch * pieces(product.rows, tile) * pieces(product.columns, tile)
+        groups = product.batch * ceil_div(product.rows, tile) * ceil_div(product.columns, tile)
         places = [product.left, product.right, product.result]
         arguments = [*map(_index, places), product.rows, product.columns, product.depth, product.row_stride]
         self._launch("matmul", arguments, places, groups * GROUP)
 
     def _reduce(self, reduction: Reduce) -> None:
         batch, rows, depth = reduction.matrix.view.shape
-        spread = min(GROUP, _power_of_two(pieces(depth, BLOCK)))
+        spread = min(GROUP, _power_of_two(ceil_div(depth, BLOCK)))
         arguments = [*self._matrix(reduction.matrix), _index(reduction.result), reduction.opcode, spread]
         self._launch("reduce", arguments, [reduction.matrix.place, reduction.result], batch * rows * spread)
 
@@ -328,7 +328,7 @@ class _Renderer:
         _, width = scatter.rows.view.shape
         size = scatter.length * width
         self._launch("clear", [_index(scatter.result), size], [scatter.result], size)
-        shares = _power_of_two(min(scatter.length, pieces(_SCATTER_ITEMS, width)))
+        shares = _power_of_two(min(scatter.length, ceil_div(_SCATTER_ITEMS, width)))
         arguments = self._lookup(scatter.rows, scatter.index, scatter.result, scatter.length)
         arguments += [OPCODES[Operator.ADD, scatter.dtype], shares]
         places = [scatter.rows.place, scatter.index.place, scatter.result]

@@ -101,7 +101,7 @@ async def _evaluate(
     """Return the outcome of each of the `models`. A single job is compared with its own baseline."""
     busy = Busy("waiting for the results on the test set")
     report(busy)
-    from hydra_node.evaluation.comparison import Contender, measure  # imports torch
+    from hydra_node.evaluation.comparison import Contender, evaluate_on_test_set  # imports torch
 
     @cache
     def note(text: str) -> None:
@@ -116,13 +116,13 @@ async def _evaluate(
                 contenders.append(Contender(str(model), model))
             else:
                 contenders += model.contenders(with_alternative=with_alternative)
-        return measure(ipfs, contenders, holdout, note)
+        return evaluate_on_test_set(ipfs, contenders, holdout, note)
 
     all_outcomes = await asyncio.to_thread(run)
     for index, outcome in enumerate(all_outcomes):
         # The tables of any further models already hold the first one's figures.
         is_reference = index == 0 and len(all_outcomes) > 1
-        text = outcome_text.headline(outcome) if is_reference else outcome_text.for_terminal(outcome)
+        text = outcome_text.headline(outcome) if is_reference else outcome_text.format_for_terminal(outcome)
         report(Evaluated(text, msgspec.to_builtins(outcome), job=outcome.job))
     outcomes = all_outcomes[-len(models) :]
     for model, outcome in zip(models, outcomes, strict=True):

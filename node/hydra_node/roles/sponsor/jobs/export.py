@@ -103,7 +103,7 @@ def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
 
 
 def _card(candidates: ExportCandidates, outcome: Outcome | None) -> bytes:
-    test_results = outcome_text.for_card(outcome)
+    test_results = outcome_text.format_for_card(outcome)
     return render_card(candidates.trained, candidates.recipe, candidates.assessment, test_results=test_results).encode()
 
 

@@ -18,7 +18,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.curve import CurvePoint
-from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
+from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, validation_event
 from hydra_node.events import Busy, Listener, ModelExported, Note, Notice, Progress, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
@@ -209,7 +209,7 @@ async def _report_curve(tracker: CurveTracker, exporter: ModelExporter, report: 
         curve = tracker.folder.curve()
         for point in curve.points:
             if point not in shown:
-                report(announce(curve, point, number))
+                report(validation_event(curve, point, number))
                 shown.add(point)
         if job.ended_at:
             return

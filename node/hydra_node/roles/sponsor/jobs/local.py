@@ -23,7 +23,7 @@ from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.curve import checkpoint_spacing
-from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, announce
+from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, validation_event
 from hydra_node.events import Busy, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.jobs import export, plan_report
@@ -115,7 +115,7 @@ def _train(
             folder.checkpoints.add(state)  # before the curve names it
         folder.save_curve(curve)
         folder.prune(spec, capacity=1)
-        report(announce(curve, curve.points[-1], job=None))
+        report(validation_event(curve, curve.points[-1], job=None))
         return stops_early and curve.has_plateaued
 
     last = train_alone(ipfs, spec, path, threads, report, should_stop=should_stop)

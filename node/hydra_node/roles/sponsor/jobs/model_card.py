@@ -123,7 +123,7 @@ def render_card(
         trained: The job's checkpoint.
         recipe: The job's recipe.
         assessment: The checkpoint's comparison with the baseline. If that is exported, the card describes the baseline.
-        test_results: A further section, from `outcome_text.for_card`.
+        test_results: A further section, from `outcome_text.format_for_card`.
     """
     spec = trained.spec
     origin = spec.provenance

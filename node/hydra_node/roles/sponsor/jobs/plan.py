@@ -38,7 +38,7 @@ from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind, wo
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
-from hydra_node.system.allocator import collecting_rarely, release_freed_memory
+from hydra_node.system.allocator import infrequent_garbage_collection, release_freed_memory
 
 if TYPE_CHECKING:
     from hydra_node.models.draft import Draft
@@ -89,7 +89,7 @@ class JobPlan(NamedTuple):
     tab_bytes: float = 0
 
 
-@collecting_rarely()
+@infrequent_garbage_collection()
 def plan(
     request: JobRequest,
     inputs: JobInputs,
@@ -176,7 +176,7 @@ def plan(
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
         report(Busy("timing the model on this computer"))
-        speed = profiler.measure(model, train)
+        speed = profiler.measure_throughput(model, train)
 
         # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed.
         size = min(len(inputs.trainers) or CROWD_SEATS, MAX_SEATS) if publishes else 1

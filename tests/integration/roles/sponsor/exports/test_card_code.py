@@ -83,7 +83,7 @@ def test_the_cards_code_reproduces_the_score(tmp_path, task, kind, options):
     if task is Task.CAUSAL_LM:
         score /= np.mean([len(row["completion"]) for row in rows[90:]])
     [outcome] = client.evaluate(tmp_path / "out", test=tmp_path / "test.json")
-    results = outcome_text.for_card(outcome)
+    results = outcome_text.format_for_card(outcome)
     stated, percent = re.search(r"(?:accuracy|bits per byte) ([\d.]+)(%?)", results).groups()
     last_digit = 10 ** -len(stated.partition(".")[2])
     assert 0 < score * (100 if percent else 1) == pytest.approx(float(stated), abs=0.51 * last_digit)

@@ -130,5 +130,5 @@ def test_a_job_on_speech_needs_no_model_and_its_errors_are_reported_by_speaker(w
     request = JobRequest(data=root / "a.json", training=training)
 
     client.train_locally(request, root / "out")
-    card = outcome_text.for_card(client.evaluate(root / "out", test=root / "b.json")[0])
+    card = outcome_text.format_for_card(client.evaluate(root / "out", test=root / "b.json")[0])
     assert re.search(r"\| character error \|.*\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Self
 import torch
 import transformers
 
-from hydra_node.compute.pretrained import library_errors
+from hydra_node.compute.pretrained import translate_library_errors
 from hydra_node.datasets import unicode
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface.base_model import locate
@@ -49,7 +49,7 @@ class Moderator:
             UnsupportedModelError: The model is unavailable, or lacks the labels or the vocabulary.
         """
         folder, _ = locate(source, note)
-        with library_errors(f"load {source}"):
+        with translate_library_errors(f"load {source}"):
             classifier = transformers.AutoModelForSequenceClassification
             model = classifier.from_pretrained(folder, use_safetensors=True, trust_remote_code=False)
             tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)

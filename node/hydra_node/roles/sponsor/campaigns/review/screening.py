@@ -123,7 +123,7 @@ class Screening:
         self.ledger.write(f"UPDATE items SET {screen} = ? WHERE submission = ? AND item = ?", rows)
 
     def _load_moderator(self) -> Check:
-        with extras.explained():
+        with extras.explain_missing_imports():
             from hydra_node.roles.sponsor.campaigns.review import moderation  # imports torch
 
         def show_progress(text: str) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.system.allocator import collecting_rarely
+from hydra_node.system.allocator import infrequent_garbage_collection
 
 
 @functools.cache
@@ -24,7 +24,7 @@ def compile_kernels() -> list[Any]:
     vector = np.zeros(0, np.float32)
     received = np.frombuffer(b"", np.float32)  # to Numba, a read-only array is another type
     factors = loops.AdamWFactors(*(zero for _ in loops.AdamWFactors._fields))
-    with collecting_rarely():
+    with infrequent_garbage_collection():
         for gradient in (vector, received):
             loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero))
             loops.adamw(vector, gradient, vector, vector, factors)
