@@ -278,7 +278,7 @@ class TrainingRound:
 
         Raises:
             StorageError: The accusation's file is unavailable.
-            CouldNotCheckError: The sandbox crashed or ran out of time.
+            SandboxFailedError: The sandbox crashed or ran out of time.
         """
         judgment = await self._resources.judgment(accused)
         finding = JudgedAccusation()

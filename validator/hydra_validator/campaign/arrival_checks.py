@@ -21,7 +21,7 @@ from hydra_node.chain.database import open_database
 from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission
 from hydra_node.session.recovery import Cause, cause_of
 from hydra_node.system.filesystem import private_directory
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.campaign.sandboxed import SandboxedScoring, StoredSubmission
 from hydra_validator.committee.judge import Services
 from hydra_validator.committee.retention import job_folder
@@ -113,7 +113,7 @@ class ArrivalChecker:
         """Score submissions in a new sandbox, until none has arrived for a while or other work needs the memory.
 
         Raises:
-            CouldNotCheckError: The sandbox has failed. A submission is skipped once it has caused that a few times.
+            SandboxFailedError: The sandbox has failed. A submission is skipped once it has caused that a few times.
         """
         scheduler = self.scoring.scheduler
         seen: set[int] = set()
@@ -134,7 +134,7 @@ class ArrivalChecker:
                     is_due, started = self._is_due(submission), time.monotonic()
                     try:
                         found = await check(submission, is_due)
-                    except CouldNotCheckError as error:
+                    except SandboxFailedError as error:
                         # A full disk is not the submission's fault, so it does not count against it.
                         self.failures[submission.id] += cause_of(error) is not Cause.FULL_DISK
                         raise

@@ -25,7 +25,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.prompt_assignment import Answers
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
+from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import SandboxedScoring, StoredSubmission
 from hydra_validator.committee.downloads import read_file
@@ -204,7 +204,7 @@ class Payloads:
 
         Raises:
             ContentNotFoundError: No peer has provided the payload.
-            CouldNotCheckError: The sandbox that decoded the payload crashed or was killed.
+            SandboxFailedError: The sandbox that decoded the payload crashed or was killed.
         """
         fault = self._fault_on_chain(reveal)
         if fault:
@@ -243,7 +243,7 @@ class Payloads:
         except ContentNotFoundError:
             self.withheld.add(reveal)
             return
-        except CouldNotCheckError:
+        except SandboxFailedError:
             return
         if submission.fault and blocks:
             await self._keep_invalid(blocks)
@@ -276,6 +276,6 @@ class Payloads:
             failures = self.unchecked.pop(reveal, 0)
             try:
                 return await self.scoring.scheduler.run(f"submission {reveal.id}", call, limits, self.scoring.grant)
-            except (CouldNotCheckError, asyncio.CancelledError):
+            except (SandboxFailedError, asyncio.CancelledError):
                 self.unchecked[reveal] = failures + 1
                 raise

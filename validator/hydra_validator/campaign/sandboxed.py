@@ -29,7 +29,7 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.unchecked_cases import is_reference_too_small
 from hydra_node.protocol.scoring_models.catalog import ScoringModels, require_trusted
 from hydra_node.system.sandbox.confinement import SandboxGrant
-from hydra_node.system.sandbox.process import CouldNotCheckError, Sandbox
+from hydra_node.system.sandbox.process import Sandbox, SandboxFailedError
 from hydra_validator.committee.scheduler import LIBRARY_BYTES, SandboxScheduler
 from hydra_validator.scoring import rule
 from hydra_validator.scoring.score import (
@@ -164,7 +164,7 @@ class SandboxedScoring:
         Raises:
             InvalidReferenceError: Nothing can be measured against the reference.
             UnsupportedModelError: A model is invalid or not trusted.
-            CouldNotCheckError: The sandbox crashed or was killed.
+            SandboxFailedError: The sandbox crashed or was killed.
         """
         needs = self.capacity(0, 0)
         limits = self.scheduler.limits(TIME_MARGIN * needs.compute_seconds, needs.memory_bytes)
@@ -177,7 +177,7 @@ class SandboxedScoring:
         none.
 
         Raises:
-            CouldNotCheckError: The sandbox crashed or was killed.
+            SandboxFailedError: The sandbox crashed or was killed.
         """
         if self.policy.prompts is None:
             return []
@@ -212,12 +212,12 @@ class SandboxedScoring:
         """Score all submissions of the campaign in one sandbox, with the `seed` of the round.
 
         Raises:
-            CouldNotCheckError: The sandbox crashed or was killed. Submissions that cause this on their own have then
+            SandboxFailedError: The sandbox crashed or was killed. Submissions that cause this on their own have then
                 been added to `unscorable`.
         """
         try:
             return await self._score(submissions, seed)
-        except CouldNotCheckError:
+        except SandboxFailedError:
             suspects = [each for each in submissions if not each.fault]
             await self._isolate(suspects, seed)
             raise
@@ -247,7 +247,7 @@ class SandboxedScoring:
         if ids not in self._scorable:
             try:
                 await self._score(submissions, seed)
-            except CouldNotCheckError:
+            except SandboxFailedError:
                 return False
             self._scorable.add(ids)
         return True

@@ -17,7 +17,7 @@ from cachetools import LRUCache
 from hydra_node.session.recovery import Cause, cause_of
 from hydra_node.system.memory import MEMORY_SHARE
 from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
+from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError
 
 LIBRARY_BYTES = 10**9  # the memory that a sandbox occupies before it reads anything
 BASE_BYTES = 3 * 10**9  # the memory that even the smallest work may use
@@ -89,7 +89,9 @@ class SandboxScheduler:
             allowed = min(allowed, BASE_BYTES + 2 * memory)
         return CallLimits(BASE_SECONDS + seconds, allowed)
 
-    async def run(self, subject: str, call: partial[T], limits: CallLimits, where: Sandbox | SandboxGrant = EMPTY_GRANT) -> T:
+    async def run(
+        self, subject: str, call: partial[T], limits: CallLimits, where: Sandbox | SandboxGrant = EMPTY_GRANT
+    ) -> T:
         """Call a function in a sandbox, and return its result. Canceling this kills the sandbox's process.
 
         Args:
@@ -101,27 +103,27 @@ class SandboxScheduler:
                 access.
 
         Raises:
-            CouldNotCheckError: The process crashed or was killed, now or recently.
+            SandboxFailedError: The process crashed or was killed, now or recently.
             HydraError: The function raised it.
         """
         started = time.monotonic()
         earlier = self._failures.get(subject, _Failure("", 0.0, started))
         # Callers retry every failure, so an input that is built to crash or hang would keep a sandbox busy forever.
         if started < earlier.retry_at:
-            raise CouldNotCheckError(earlier.reason)
+            raise SandboxFailedError(earlier.reason)
         try:
             if isinstance(where, Sandbox):
                 return await where.call(call, limits)
             with Sandbox(where) as temporary:
                 return await temporary.call(call, limits)
-        except CouldNotCheckError as error:
+        except SandboxFailedError as error:
             now = time.monotonic()
             reason = f"could not check {subject}: {error.what}"
             # After a full disk, a pause that kept doubling would last as long again as the outage.
             doubled = 0.0 if cause_of(error) is Cause.FULL_DISK else 2 * earlier.pause
             pause = max(MIN_PAUSE_SECONDS, now - started, doubled)
             self._failures[subject] = _Failure(reason, pause, now + pause)
-            raise CouldNotCheckError(reason) from error
+            raise SandboxFailedError(reason) from error
 
     @contextlib.asynccontextmanager
     async def paid(self, memory: int = 0) -> AsyncIterator[None]:
