@@ -65,7 +65,7 @@ def test_symmetric_nat_is_relayed_until_a_later_attempt_succeeds(caplog: pytest.
     caplog.set_level(logging.INFO, "hydra_node")
     with internet(Public(), SYMMETRIC, Home()) as (network, (relay, caller, callee)):
         introduce(relay, caller, callee)
-        caller.wait(lambda: "this machine's router may be a symmetric NAT" in caplog.text)
+        caller.wait(lambda: "one of the routers may be a symmetric NAT" in caplog.text)
         caller.send(callee, SIZE)
         assert relay.node.relay.bytes_relayed > SIZE
         network.on_router(1, "nft insert rule inet filter postrouting oifname net0 masquerade")
