@@ -262,12 +262,13 @@ class HostedNetwork:
         if not extras.installed(extras.Extra.VALIDATOR):
             problems.append('campaigns are declined until you run, in the Hydra checkout: pip install ".[validator]"')
         invitations = [each for each in self._book().invitations if not each.is_revoked]
+        isolation_advice = reach.ISOLATION_ADVICE if reach.serves_phones_directly(self._folder.options()) else ""
         return HostStatus(
             pid=pid,
             addresses=found.addresses,
             reachable_from=found.summary,
             problems=[problem for problem in problems if problem],
-            advice=reach.ISOLATION_ADVICE if reach.serves_phones_directly(self._folder.options()) else "",
+            advice="\n".join(filter(None, [isolation_advice, found.advice])),
             invitations=[self._links(each, found.addresses) for each in invitations],
             organizer_link=self._organizer_link(),
             log=self._folder.log_file,

@@ -21,6 +21,7 @@ from hydra_node.p2p.transport.probe import probe
 from hydra_node.system.routes import mdns
 
 PROXY_SECONDS = 6.0
+LOCAL_ONLY = "the local network only"
 TUNNEL_GUIDE = 'use a tunnel: see "Use a tunnel" in docs/how-to/host.md'
 ISOLATION_ADVICE = (
     "if a phone or a member in this network cannot connect, this computer's firewall is in the way, or the Wi-Fi keeps "
@@ -35,6 +36,7 @@ class HostReach(msgspec.Struct, frozen=True):
     addresses: tuple[str, ...]
     summary: str
     problem: str = ""
+    advice: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -147,7 +149,10 @@ def _assess_port(options: HostOptions, found: Surroundings, *, was_reached: bool
         return HostReach(addresses, f"the internet, through {public}, which the router has opened with UPnP")
     if found.answers or (is_public(found.own_host) and not given):
         return HostReach(addresses, f"the internet at {public}, unless a firewall blocks that TCP port")
-    return HostReach(addresses, "unknown" if found.resolved else "the local network only", _advise(options, found))
+    remedy = _advise(options, found)
+    # Unless the owner has named an address, a closed router is no problem: a group in one room needs nothing more.
+    problem, advice = (remedy, "") if given else ("", remedy)
+    return HostReach(addresses, "unknown" if found.resolved else LOCAL_ONLY, problem, advice)
 
 
 def _advise(options: HostOptions, found: Surroundings) -> str:
@@ -156,9 +161,8 @@ def _advise(options: HostOptions, found: Surroundings) -> str:
     forward = f"forward TCP port {options.port} to {found.own_host} in your router"
     if not given:
         return (
-            f"members outside this local network cannot join, because {found.router_failure}. "
-            f"Either {forward}, and run: hydra-node host start --address PUBLIC_ADDRESS; "
-            f"or {TUNNEL_GUIDE}"
+            f"to let people join from elsewhere, {TUNNEL_GUIDE}; or, since {found.router_failure}, "
+            f"{forward}, and run: hydra-node host start --address PUBLIC_ADDRESS"
         )
     if not found.resolved:
         return f"the name {given} cannot be resolved; check its DNS record"

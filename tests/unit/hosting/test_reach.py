@@ -32,10 +32,11 @@ def test_a_link_has_the_routers_address_and_one_for_the_same_home() -> None:
     assert reach(own_host=PUBLIC).addresses == (f"{PUBLIC}:8490",)
 
 
-def test_a_host_behind_a_closed_router_says_what_to_do() -> None:
+def test_a_host_behind_a_closed_router_gets_advice_and_no_warning() -> None:
     found = reach(router_failure="no router offers UPnP")
     assert (found.addresses, found.summary) == ((f"{LAN}:8490",), "the local network only")
-    assert f"no router offers UPnP. Either forward TCP port 8490 to {LAN}" in found.problem
+    assert not found.problem
+    assert f"no router offers UPnP, forward TCP port 8490 to {LAN}" in found.advice
 
 
 def test_a_given_address_is_doubted_until_somebody_has_reached_it() -> None:

@@ -22,6 +22,7 @@ from hydra_node.hosting.network import (
     InvitationLinks,
     MemberStatus,
 )
+from hydra_node.hosting.reach import LOCAL_ONLY
 from hydra_node.system.terminal import pluralize, quote
 
 _CERTIFICATE_WARNING = (
@@ -60,6 +61,10 @@ def start(
         _show_invitation(output, max(usable, key=lambda each: each.uses_left + each.places_left), by_address)
     else:
         output.note("no invitation is open; for a new link, run: hydra-node host invite")
+    if found.reachable_from == LOCAL_ONLY:
+        output.note(
+            "\nEverybody must be on the same Wi-Fi as this computer. To change that, see: hydra-node host status"
+        )
     text = f"\nDo everything else on your own page, whose link is only for you:\n\n    {found.organizer_link}\n"
     output.event("organizer_page", text, url=found.organizer_link)
     if not output.as_json:

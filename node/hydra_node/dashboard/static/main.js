@@ -41,7 +41,7 @@ function showTrouble(source, error) {
   const messages = isDisconnected ? [] : [...new Set(errors.map((each) => each.message))];
   update("troubles", [messages, group?.problems], () => [
     messages.map((text) => h("p", { class: "panel bad" }, capitalized(text))),
-    // Many of a network's problems, such as a closed router, do not matter in one room. So only their start shows.
+    // A problem comes with a long remedy, and may not matter in one room. So only its start shows.
     group?.problems?.map((text, index) =>
       h(
         "details",
