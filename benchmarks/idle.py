@@ -34,7 +34,7 @@ from harness import past_jobs
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.contracts.plan import Parameters, Profile
 from hydra_node.chain.events.store import DEPTH
-from hydra_node.daemon.duties import Duty, DutyList, Involvement
+from hydra_node.daemon.duties import Duty, DutyList, DutyRole
 from hydra_node.devnet import chains
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
@@ -95,7 +95,7 @@ def add_past(cluster: Cluster, jobs: int) -> None:
         )
     duties = DutyList(cluster.folder / TRAINER, cluster.client, wallets[TRAINER])
     for number in numbers:
-        duties.finish(Duty(number, Involvement.TRAINER))
+        duties.finish(Duty(number, DutyRole.TRAINER))
     blocks = [dag.encode({"job": number}) for number in numbers]
     documents = {Cid.of(Multicodec.DAG_CBOR, block): block for block in blocks}
     store = BlockStore(cluster.folder / VALIDATOR / "store")

@@ -39,7 +39,7 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
 from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
-from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
+from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_header
 
 SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize
@@ -306,7 +306,7 @@ class Swarm:
         if message is not self._newest:
             body, payload = msg.encode(message, FP32)
             _, long = msg.decode_body(body, sum(map(len, payload)), lambda out: io.BytesIO(payload[0]).readinto(out))
-            encode_head(1, MessageHeader(MessageType.ONE_WAY, PROTOCOL, 0, body, 0))
+            encode_header(1, MessageHeader(MessageType.ONE_WAY, PROTOCOL, 0, body, 0))
             self._newest, self._size = message, len(body) + long + OVERHEAD
         return self._size
 

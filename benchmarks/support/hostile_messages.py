@@ -169,7 +169,7 @@ async def send_frames(build: Callable[[], bytes], meter: Meter, folder: Path, *,
         while await tls.reader.read(frames.CHUNK):
             pass
 
-    data = build() + frames.encode_head(2**40, MessageHeader(MessageType.ONE_WAY, "finish", 0, b"", 0))
+    data = build() + frames.encode_header(2**40, MessageHeader(MessageType.ONE_WAY, "finish", 0, b"", 0))
     async with PeerNode.start(Identity.generate()) as node, connected_to(node) as tls, in_background(discard(tls)):
         blocks.BlockExchange(node, BlockStore(folder))
         node.handle("finish", finish)
@@ -187,13 +187,13 @@ def control_frames() -> bytes:
 
 def one_byte_chunks() -> bytes:
     count = MEGABYTE // (frames.PREFIX.size + 1)
-    head = frames.encode_head(1, MessageHeader(MessageType.ONE_WAY, "unknown", 0, b"", count))
+    head = frames.encode_header(1, MessageHeader(MessageType.ONE_WAY, "unknown", 0, b"", count))
     return head + count * (frames.data_prefix(1, 1) + b"x")
 
 
 def requests(protocol: str, bodies: Sequence[bytes]) -> bytes:
     heads = (MessageHeader(MessageType.REQUEST, protocol, 0, body, 0) for body in bodies)
-    return b"".join(frames.encode_head(stream, head) for stream, head in enumerate(heads, 1))
+    return b"".join(frames.encode_header(stream, head) for stream, head in enumerate(heads, 1))
 
 
 def tiny_requests(protocol: str, body: Callable[[int], bytes]) -> Case:
@@ -234,7 +234,7 @@ def dht_ping(number: int) -> bytes:
 def dht_store(number: int) -> bytes:
     publisher = Identity.from_seed(bytes(32))
     record = records.make_record(publisher, str(number), b"", sequence=1, expires=int(time.time()) + 3600)
-    return dht.encode(dht.Store(bytes(8), dht.CLIENT_ID, records.encode(record)))
+    return dht.encode(dht.StoreRequest(bytes(8), dht.CLIENT_ID, records.encode(record)))
 
 
 def dht_nested(_number: int) -> bytes:

@@ -41,7 +41,7 @@ def test_oversized_messages_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None
     def refuse(*_: object) -> bytes:
         raise FrameTooLargeError("everything is too large")
 
-    monkeypatch.setattr(virtual_swarm, "encode_head", refuse)
+    monkeypatch.setattr(virtual_swarm, "encode_header", refuse)
     with pytest.raises(StalledError, match="Status"):
         Swarm([HOME] * 2, Job()).run(1, timeout=60)
 

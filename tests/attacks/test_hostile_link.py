@@ -33,7 +33,7 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.client.client import Client
 from hydra_node.daemon import onboarding
-from hydra_node.daemon.__main__ import Service
+from hydra_node.daemon.__main__ import EnrolledDaemon
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.errors import HydraError
 from hydra_node.events import AwaitingFunds, Event
@@ -224,7 +224,7 @@ def test_a_public_network_can_burn_only_the_ether_that_was_sent_for_it(world: Wo
     enrollment = Enrollment.load(config.home)
     assert enrollment is not None
     with pytest.raises(HydraError, match="another network"):
-        Service(config.home, enrollment)._start(later.session.password(), ExitStack())
+        EnrolledDaemon(config.home, enrollment)._start(later.session.password(), ExitStack())
 
 
 @pytest.mark.slow

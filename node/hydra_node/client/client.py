@@ -140,10 +140,10 @@ class Client:
             name: What a host calls you. Default: your user name on this computer.
             replace: Whether to overwrite the settings of another network, instead of raising an error.
         """
-        from hydra_node.daemon.onboarding import following_host
+        from hydra_node.daemon.onboarding import restart_if_host_moves
         from hydra_node.roles.participant import networks
 
-        with following_host(self.session):
+        with restart_if_host_moves(self.session):
             return networks.join(self.session, link, rpc, replace=replace, name=name)
 
     def computers(self) -> list[Computer]:
@@ -167,9 +167,9 @@ class Client:
             HydraError: The wallet runs a gateway, or the chain cannot be reached. On a hosted network, whose host may
                 be gone for good, all of the wallet's processes have then stopped; elsewhere, none has.
         """
-        from hydra_node.daemon import leaving
+        from hydra_node.daemon import offboarding
 
-        return leaving.leave(self.session.for_withdrawal())
+        return offboarding.leave(self.session.for_withdrawal())
 
     # The wallet's node
 

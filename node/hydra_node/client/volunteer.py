@@ -10,7 +10,7 @@ from pathlib import Path
 from hydra_node.chain.contracts.client import CONNECT_TIMEOUT
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause
+from hydra_node.daemon import LOG_FILE, activity, background, pause, volunteer_folder
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.earnings import Earning, earnings_of
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
@@ -122,7 +122,7 @@ class Volunteer:
         if enrolled == session.wallet_name or not names_a_node:
             self.start_at_login(enabled=False)
             # Before the node's other processes, since a second request would interrupt the trainer's handover.
-            if background.stop(folder_of(self._home)):
+            if background.stop(volunteer_folder(self._home)):
                 stopped.add(enrolled)
         elif self._is_enrollment_in_use():
             session.note(f"{enrolled} still volunteers; to end that: hydra-node volunteer stop --wallet {enrolled}")

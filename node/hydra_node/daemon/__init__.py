@@ -13,6 +13,6 @@ from pathlib import Path
 LOG_FILE = "daemon.log"  # in the node's data directory
 
 
-def folder_of(home: Path) -> Path:
+def volunteer_folder(home: Path) -> Path:
     """Return the directory of the pause, the trainers' reports, the enrollment and the enrolled daemon's record."""
     return home / "volunteer"

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import Password, read_password, withhold_from_descendants
-from hydra_node.daemon import LOG_FILE, background, folder_of, pause, saved_password
+from hydra_node.daemon import LOG_FILE, background, pause, saved_password, volunteer_folder
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment
@@ -48,7 +48,7 @@ _log = logging.getLogger("hydra_node.daemon")
 
 
 @dataclass(frozen=True)
-class Service:
+class EnrolledDaemon:
     """The enrolled daemon, which serves and trains as the `enrollment` of `home` allows."""
 
     home: Path
@@ -115,14 +115,14 @@ class Service:
 
     def review_audits(self, reader: ChainClient) -> None:
         """Pause if the wallet was slashed while the computer was off. No trainer returns to such a job to say so."""
-        unfinished = Activity.starting(self.home, self.enrollment.wallet, folder_of(self.home)).jobs
+        unfinished = Activity.starting(self.home, self.enrollment.wallet, volunteer_folder(self.home)).jobs
         for job_id in unfinished:
             if reader.training.trainer(job_id, self.enrollment.address).banned:
                 self._pause_after_audit(job_id)
 
     def _pause_after_audit(self, job_id: int | None) -> None:
         """Pause once for each job. A faulty machine would otherwise lose the rest of its stake in the next ones."""
-        noted = folder_of(self.home) / f"failed-audit-{self.enrollment.escrow}-{job_id}"
+        noted = volunteer_folder(self.home) / f"failed-audit-{self.enrollment.escrow}-{job_id}"
         if not noted.exists():
             reason = f"validators found a wrong result in job {job_id}, so this computer may be faulty"
             pause.begin(self.home, pause.Pause(reason))
@@ -138,7 +138,7 @@ class Service:
 
     def _publish(self, state: TrainerState, detail: str) -> None:
         _log.info("%s: %s", state, detail)
-        report = Activity.starting(self.home, self.enrollment.wallet, folder_of(self.home))
+        report = Activity.starting(self.home, self.enrollment.wallet, volunteer_folder(self.home))
         publish(self.home, replace(report, state=state, detail=detail))
 
 
@@ -176,7 +176,7 @@ def _run_enrolled(home: Path, password_file: Path | None) -> None:
     if is_disk_full(home):  # nobody would start it again
         _log.warning("the disk is full; waiting for space")
         supervisor.poll(lambda: not is_disk_full(home), math.inf)
-    folder = folder_of(home)
+    folder = volunteer_folder(home)
     try:
         only_one = FileLock(folder / "volunteer.lock").acquire(timeout=0)
     except Timeout:
@@ -184,7 +184,7 @@ def _run_enrolled(home: Path, password_file: Path | None) -> None:
     # It registers with the home as well as with its node, so that it can be stopped before it has reached a chain.
     with only_one, register(folder, Rank.SERVICE) as me:
         threading.Thread(target=_interrupt_on_request, args=(me,), daemon=True).start()
-        Service(home, enrollment).run(password_file)
+        EnrolledDaemon(home, enrollment).run(password_file)
 
 
 def _open_session(config: Config, report: Listener, password: Password | None) -> Session:

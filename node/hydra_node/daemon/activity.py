@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from hydra_node import events
-from hydra_node.daemon import folder_of
+from hydra_node.daemon import volunteer_folder
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice, Topic
 from hydra_node.session.registry import processes
@@ -124,7 +124,7 @@ def _state_after(event: Event) -> TrainerState | None:
 def publish(home: Path, activity: Activity) -> None:
     """Replace a trainer's report. A failure is only logged, since training does not depend on it."""
     try:
-        folder = private_directory(folder_of(home) / "trainers")
+        folder = private_directory(volunteer_folder(home) / "trainers")
         write_private(folder / f"{activity.wallet}.json", msgspec.json.encode(activity))
     except (HydraError, OSError) as error:
         _log.info("cannot publish the trainer's activity: %s", error)
@@ -133,7 +133,7 @@ def publish(home: Path, activity: Activity) -> None:
 def read_all(home: Path) -> list[Activity]:
     """Return the reports of all wallets that have trained in a home, by name."""
     found = []
-    for file in sorted(folder_of(home).glob("trainers/*.json")):
+    for file in sorted(volunteer_folder(home).glob("trainers/*.json")):
         with contextlib.suppress(ValueError, RecursionError):  # damaged, or of another release; a start replaces it
             found.append(_verified(msgspec.json.decode(read_shared(file), type=Activity)))
     return found

@@ -17,11 +17,11 @@ from filelock import FileLock
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
-from hydra_node.daemon import folder_of
+from hydra_node.daemon import volunteer_folder
 from hydra_node.errors import HydraError
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
-from hydra_node.session.recovery import again_after_restore
+from hydra_node.session.recovery import retry_after_restore
 from hydra_node.session.registry import ProcessRecord, find_daemon, processes, request_stop
 from hydra_node.session.session import Session
 from hydra_node.system import autostart, supervisor
@@ -58,7 +58,7 @@ def login_entry(home: Path) -> autostart.LoginEntry:
 def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor.Child:
     """Start a daemon that outlives this process, without waiting for it. The `password` goes through a pipe."""
     folder = WalletNode(session).folder
-    config = replace(session.config, wallet=session.wallet_name if signs(session) else "", data_dir=folder)
+    config = replace(session.config, wallet=session.wallet_name if acts_for_wallet(session) else "", data_dir=folder)
     settings = config.environment()  # not arguments, since the RPC URL may hold an API key
     environment = {name: value for name, value in os.environ.items() if name not in {PASSWORD_VARIABLE, *settings}}
     if mode is not Mode.ENROLLED:
@@ -77,13 +77,13 @@ def ensure_running(session: Session, mode: Mode = Mode.ON_DEMAND) -> ProcessReco
     find = partial(find_daemon, folder)
     if record := find():
         return record
-    password = session.password() if signs(session) and session.needs_password else None
+    password = session.password() if acts_for_wallet(session) and session.needs_password else None
     # Of two daemons that start together, one exits, and its starter would report a failure.
     with FileLock(private_directory(folder) / "starting.lock"):
         return find() or spawn(session, mode, password).wait_until_ready(find, START_SECONDS)
 
 
-def signs(session: Session) -> bool:
+def acts_for_wallet(session: Session) -> bool:
     """Return whether the node acts for a wallet, unlike a mere relay or bootstrap peer.
 
     A wallet that is named but missing counts, so that a typing error fails instead of leaving data unrevealed.
@@ -97,7 +97,7 @@ def serve(session: Session, mode: Mode = Mode.SERVE) -> Operation[None]:
     client = None
     if session.has_network:
         # An on-demand daemon must notice that a devnet has stopped, so it does not wait out an outage.
-        client = session.connect(signing=signs(session), daemon=not on_demand)
+        client = session.connect(signing=acts_for_wallet(session), daemon=not on_demand)
     return session.start(partial(WalletNode(session).serve, client, relays=not on_demand, until_idle=on_demand), client)
 
 
@@ -105,14 +105,14 @@ async def perform_duties(
     session: Session, host: "Host", client: ChainClient, account: str, on_idle: Callable[[], None]
 ) -> None:
     """Perform the duties of `account` in this process until canceled, and call `on_idle` whenever none is left."""
-    from hydra_node.daemon.duties import Duties
+    from hydra_node.daemon.duties import DutyRunner
 
-    await again_after_restore(lambda: Duties(host, client, account, session.config).run(on_idle))
+    await retry_after_restore(lambda: DutyRunner(host, client, account, session.config).run(on_idle))
 
 
 def enrolled_pid(home: Path) -> int | None:
     """Return the process ID of the home's enrolled daemon, even if it has not reached the chain yet."""
-    return next((each.pid for each in processes(folder_of(home)).values()), None)
+    return next((each.pid for each in processes(volunteer_folder(home)).values()), None)
 
 
 def stop(folder: Path, which: Callable[[ProcessRecord], bool] = lambda _: True) -> int:
@@ -140,7 +140,7 @@ def warn_unattended(session: Session, wallet: str) -> None:
 
 
 @contextlib.contextmanager
-def warning_if_lost(session: Session) -> Iterator[None]:
+def warn_if_daemon_lost(session: Session) -> Iterator[None]:
     """Warn if the block stops the wallet's daemon, and then fails or is interrupted before another one runs."""
     folder = WalletNode(session).folder
     earlier = find_daemon(folder)

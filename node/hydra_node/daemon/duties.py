@@ -36,7 +36,7 @@ from hydra_node.roles.contributor.submit import reveal_due_submissions
 from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset, keep_review_current
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
-from hydra_node.session.recovery import Cause, cause_of
+from hydra_node.session.recovery import Cause, transient_cause
 from hydra_node.session.registry import Rank, processes
 from hydra_node.system.filesystem import private_directory
 
@@ -51,7 +51,7 @@ DEVNET_GRACE_SECONDS = 30.0
 HEAD_START = 1 / 3  # of a window, in which an attending process reveals alone, so that gas is not paid twice
 
 
-class Involvement(StrEnum):
+class DutyRole(StrEnum):
     """The part that a wallet plays in a job."""
 
     SPONSOR = auto()
@@ -63,7 +63,7 @@ class Duty(NamedTuple):
     """A job that needs something from the wallet's node."""
 
     job: int
-    role: Involvement
+    role: DutyRole
 
 
 @dataclass
@@ -100,9 +100,9 @@ class DutyList:
         joined = Counter(history.job_ids(TrainerJoined, trainer=account))
         paid_for = history.fold(_CAMPAIGNS, payer=account)  # a gateway pays for thousands of submissions
         jobs = {
-            Involvement.SPONSOR: history.job_ids(JobOpened, sponsor=account),
-            Involvement.CONTRIBUTOR: [*paid_for, *history.job_ids(Committed, contributor=account)],
-            Involvement.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
+            DutyRole.SPONSOR: history.job_ids(JobOpened, sponsor=account),
+            DutyRole.CONTRIBUTOR: [*paid_for, *history.job_ids(Committed, contributor=account)],
+            DutyRole.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
         return sorted({Duty(job, role) for role, found in jobs.items() for job in found})
 
@@ -124,7 +124,7 @@ def _marker_name(duty: Duty) -> str:
     return f"{duty.role}-{duty.job}"
 
 
-class Duties:
+class DutyRunner:
     """Performs the duties of `account`. With a read-only client, those that need a signature stay pending.
 
     Attributes:
@@ -192,7 +192,7 @@ class Duties:
         attended = self._attended()
         due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
         # A process attends to one submission, but the wallet may have made others to the same campaign.
-        return [duty for duty in due if duty.job not in attended or duty.role is Involvement.CONTRIBUTOR]
+        return [duty for duty in due if duty.job not in attended or duty.role is DutyRole.CONTRIBUTOR]
 
     def _are_hopeless(self, pending: list[Duty]) -> bool:
         """Return whether all duties keep failing. An outage does not count while validators must keep the job."""
@@ -237,12 +237,12 @@ class Duties:
     async def _attempt(self, duty: Duty) -> None:
         ended = lifecycle.job_state(self._client.history, duty.job).ended_at
         try:
-            if duty.role is Involvement.CONTRIBUTOR and duty.job in self._attended():
+            if duty.role is DutyRole.CONTRIBUTOR and duty.job in self._attended():
                 if not ended and self._client.sender is not None:
                     await asyncio.to_thread(reveal_due_submissions, self._host, self._client, duty.job, HEAD_START)
             elif not ended:
                 await self._serve(duty)
-            elif duty.role is Involvement.SPONSOR or self._client.sender is not None:
+            elif duty.role is DutyRole.SPONSOR or self._client.sender is not None:
                 async with self._slots:
                     await self._conclude(duty)
                 self._list.finish(duty)
@@ -251,7 +251,7 @@ class Duties:
             log.warning("job %d: %s", duty.job, error)
             if ended or isinstance(error, TokenRefusedError):
                 self._failures[duty] += 1
-            self._causes[duty] = cause_of(error)
+            self._causes[duty] = transient_cause(error)
             backoff = TICK_SECONDS * 2 ** min(self._failures[duty] + 1, MAX_FAILURES)
             self._retry_at[duty] = time.monotonic() + min(backoff, MAX_BACKOFF_SECONDS)
 
@@ -259,7 +259,7 @@ class Duties:
         """Act on a running job. Serving its content takes no action, since that is pinned."""
         client = self._client
         job = lifecycle.job_state(client.history, duty.job)
-        if duty.role is Involvement.SPONSOR and job.started_at and duty.job not in self._tracked:
+        if duty.role is DutyRole.SPONSOR and job.started_at and duty.job not in self._tracked:
             self._tracked.add(duty.job)
             if job.kind == Kind.TRAINING:
                 self._tasks.start(self._track(duty.job))
@@ -267,9 +267,9 @@ class Duties:
                 self._tasks.start(keep_review_current(client, self._host, duty.job, self._config))
         if client.sender is None:
             return
-        if duty.role is Involvement.CONTRIBUTOR:
+        if duty.role is DutyRole.CONTRIBUTOR:
             await asyncio.to_thread(reveal_due_submissions, self._host, client, duty.job)
-        elif duty.role is Involvement.TRAINER:
+        elif duty.role is DutyRole.TRAINER:
             await self._claim(duty.job)
         # Validators advance a job, so only its expiry is left to this wallet.
         if client.history.now > (job.expiry if job.started_at else job.form_by):
@@ -292,11 +292,11 @@ class Duties:
     async def _conclude(self, duty: Duty) -> None:
         client = self._client
         host = self._host
-        if duty.role is Involvement.TRAINER:
+        if duty.role is DutyRole.TRAINER:
             await asyncio.to_thread(registration.release_ended, client)
             await self._claim(duty.job)
             await asyncio.to_thread(disk.discard_job, host.store, host.directory / "training", duty.job)
-        elif duty.role is Involvement.CONTRIBUTOR:
+        elif duty.role is DutyRole.CONTRIBUTOR:
             await asyncio.to_thread(settle_bonds, client, job_id=duty.job)
             await self._claim(duty.job)
         elif lifecycle.job_state(client.history, duty.job).kind == Kind.TRAINING:
@@ -319,7 +319,7 @@ class Duties:
             self._claimed[job] = result
 
 
-def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
+def is_finished(duties: DutyRunner, client: ChainClient, rpc: str) -> bool:
     """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
     loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
     stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS

@@ -6,7 +6,7 @@ from typing import Self
 
 import msgspec
 
-from hydra_node.daemon import folder_of
+from hydra_node.daemon import volunteer_folder
 from hydra_node.errors import HydraError
 from hydra_node.session import config as settings
 from hydra_node.session.config import Config
@@ -53,7 +53,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
     @classmethod
     def load(cls, home: Path) -> Self | None:
         """Return the enrollment of a home, if it has one. Raises HydraError if the file is damaged."""
-        path = folder_of(home) / _FILE
+        path = volunteer_folder(home) / _FILE
         try:
             return msgspec.json.decode(read_shared(path), type=cls)
         except FileNotFoundError:
@@ -62,7 +62,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
             raise HydraError(f"cannot read {path}", remedy="delete it, and run: hydra-node volunteer start") from None
 
     def save(self, home: Path) -> None:
-        write_private(private_directory(folder_of(home)) / _FILE, msgspec.json.encode(self))
+        write_private(private_directory(volunteer_folder(home)) / _FILE, msgspec.json.encode(self))
 
 
 def lasting_password_file(config: Config) -> Path | None:

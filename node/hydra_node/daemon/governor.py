@@ -95,7 +95,7 @@ class Governor:
         return [Computer("", is_tab=False, state=state, reason=reason[:MAX_TEXT_LENGTH], cores=cores)]
 
     @contextlib.asynccontextmanager
-    async def governing(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:
+    async def enforce_limits(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:
         """Check before the context begins and regularly during it, and pass the limits to `apply` each time.
 
         Raises:

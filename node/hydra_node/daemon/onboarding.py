@@ -10,7 +10,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.chain.wallet.password import Password
-from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause, saved_password
+from hydra_node.daemon import LOG_FILE, activity, background, pause, saved_password, volunteer_folder
 from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -20,7 +20,7 @@ from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
 from hydra_node.roles.participant.account import Amount, positive_amount
 from hydra_node.session.config import LimitSource
-from hydra_node.session.node import CANNOT_SIGN, WalletNode, served_by
+from hydra_node.session.node import CANNOT_SIGN, WalletNode, network_and_account
 from hydra_node.session.registry import Rank, find_daemon, processes
 from hydra_node.session.session import Session
 from hydra_node.system.sandbox import confinement
@@ -50,7 +50,7 @@ def start_training(
 
     pid = background.enrolled_pid(home)
     _require_no_other_trainer(session, pid)
-    _require_same_duties(WalletNode(session), served_by(session.reader) | {"account": session.address})
+    _require_same_duties(WalletNode(session), network_and_account(session.reader) | {"account": session.address})
     staked = _stake(session, stake)
 
     earlier = Enrollment.load(home)
@@ -63,8 +63,8 @@ def start_training(
         if earlier and earlier.keyring_entry and is_replaced and (pid or at_login):  # it was not on a hosted network
             background.warn_unattended(session, earlier.wallet)
         session.report(Busy("starting the trainer"))
-        with background.warning_if_lost(session):
-            background.stop(folder_of(home))
+        with background.warn_if_daemon_lost(session):
+            background.stop(volunteer_folder(home))
             background.stop(WalletNode(session).folder, lambda each: each.rank is Rank.SERVICE)
             enrollment.save(home)
             pid = _launch(session, password)
@@ -81,16 +81,16 @@ def start_serving(session: Session) -> int:
     home = session.config.home
     node = WalletNode(session)
     # A wrong password or endpoint must fail before the running daemon is stopped.
-    if background.signs(session):
+    if background.acts_for_wallet(session):
         session.given_password = verified_password(session)
-    client = session.connect(signing=background.signs(session)) if session.has_network else None
-    _require_same_duties(node, served_by(client))
+    client = session.connect(signing=background.acts_for_wallet(session)) if session.has_network else None
+    _require_same_duties(node, network_and_account(client))
 
-    with background.warning_if_lost(session):
+    with background.warn_if_daemon_lost(session):
         earlier = Enrollment.load(home)
         if earlier and earlier.wallet == session.wallet_name:
             replace(earlier, trains=False).save(home)  # first, so that not even a login after a crash trains
-            if background.stop(folder_of(home)) and earlier.trains:
+            if background.stop(volunteer_folder(home)) and earlier.trains:
                 session.note("this computer no longer trains")
         background.stop(node.folder, lambda each: each.rank is Rank.SERVICE)
         record = background.ensure_running(session, Mode.SERVE)
@@ -101,7 +101,7 @@ def start_serving(session: Session) -> int:
 
 
 @contextlib.contextmanager
-def following_host(session: Session) -> Iterator[None]:
+def restart_if_host_moves(session: Session) -> Iterator[None]:
     """Restart the wallet's daemon if the block saves new addresses of its host, since it would wait at the old ones."""
     before = hosted_url.access_in(session.config.rpc)
     yield
@@ -117,9 +117,9 @@ def following_host(session: Session) -> Iterator[None]:
         return
 
     session.report(Busy("restarting the background node with the host's new address"))
-    with background.warning_if_lost(session):
+    with background.warn_if_daemon_lost(session):
         if is_enrolled:
-            background.stop(folder_of(home))
+            background.stop(volunteer_folder(home))
             child = background.spawn(session, Mode.ENROLLED, None)
             child.wait_until_ready(lambda: background.enrolled_pid(home), background.START_SECONDS)
         elif running:

@@ -24,7 +24,7 @@ LOW_MEMORY_PAUSE_SECONDS = 600.0  # long, because the pause itself frees memory,
 _HYDRA_PROGRAM = re.compile(r"(^|[/\\])hydra-(node|validator)(\.exe)?$|^hydra_(node|validator)[\w.]*$")
 
 
-class Load(NamedTuple):
+class LoadSample(NamedTuple):
     """The fraction of the `processor` that the owner has used for some `seconds`, and that of the memory left free."""
 
     seconds: float
@@ -40,7 +40,7 @@ class OwnerDemand:
     _contrary_seconds: float = 0.0  # by which the evidence against `_is_busy` outweighs that for it
     _since_low_memory: float = math.inf
 
-    def observe(self, load: Load, busy_limit: float) -> str:
+    def observe(self, load: LoadSample, busy_limit: float) -> str:
         """Take in the latest load, and return why the trainer should pause, or an empty string."""
         # Counting down, instead of starting over, keeps a lull in a game or a blip at night from deciding anything.
         if (load.processor > busy_limit) == self._is_busy:
@@ -82,7 +82,7 @@ class LoadMeter:
     _previous: _Reading | None = None
     _is_hydra: dict[psutil.Process, bool] = field(default_factory=dict)
 
-    def measure(self) -> Load:
+    def measure(self) -> LoadSample:
         """Return the load since the last call. The first call covers no time."""
         memory = psutil.virtual_memory()
         free_memory = memory.available / memory.total
@@ -91,13 +91,13 @@ class LoadMeter:
         self._previous = now
         seconds = now.at - before.at
         if not seconds:
-            return Load(0.0, 0.0, free_memory)
+            return LoadSample(0.0, 0.0, free_memory)
 
         background = sum(used - before.background.get(process, 0.0) for process, used in now.background.items())
         # Where the system counts niced time, that also covers the processes that have ended since.
         background = max(background, now.niced - before.niced)
         foreground = max(0.0, now.total - before.total - background)
-        return Load(seconds, foreground / seconds / (psutil.cpu_count() or 1), free_memory)
+        return LoadSample(seconds, foreground / seconds / (psutil.cpu_count() or 1), free_memory)
 
     def _read(self) -> _Reading:
         background = {}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from hydra_node.daemon import folder_of
+from hydra_node.daemon import volunteer_folder
 from hydra_node.system import filesystem
 
 _log = logging.getLogger(__name__)
@@ -27,7 +27,7 @@ class Pause(msgspec.Struct, frozen=True):
 
 def begin(home: Path, pause: Pause) -> None:
     """Pause the trainers, in place of any earlier pause."""
-    filesystem.private_directory(folder_of(home))
+    filesystem.private_directory(volunteer_folder(home))
     try:
         filesystem.write_private(_file(home), msgspec.json.encode(pause))
     except OSError as error:
@@ -53,4 +53,4 @@ def current(home: Path) -> Pause | None:
 
 
 def _file(home: Path) -> Path:
-    return folder_of(home) / "pause.json"
+    return volunteer_folder(home) / "pause.json"

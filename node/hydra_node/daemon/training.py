@@ -28,7 +28,7 @@ from hydra_node.session.config import Config, LimitSource
 from hydra_node.session.limits import STRANGER_UPLOAD_LIMIT, Limits
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
-from hydra_node.session.recovery import Recovery, again_after_restore
+from hydra_node.session.recovery import Recovery, retry_after_restore
 from hydra_node.session.registry import Registration
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
@@ -105,11 +105,11 @@ async def train_within(
         governor.observe(event)
         lines.report(event)
 
-    async with governor.governing(apply):
+    async with governor.enforce_limits(apply):
         training = partial(train, host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
         recovery = Recovery(host.directory, observe)
         async with in_background(recovery.watch_disk(), keep_host_informed(session.endpoint(), governor.describe)):
-            await again_after_restore(partial(recovery.run, training))
+            await retry_after_restore(partial(recovery.run, training))
 
 
 @dataclass

@@ -31,7 +31,7 @@ SUBNET_BYTES = 64
 
 
 @contextlib.asynccontextmanager
-async def accepting(node: PeerNode) -> AsyncIterator[int]:
+async def accept_forwarded(node: PeerNode) -> AsyncIterator[int]:
     """In the host's process, pass the streams that the page forwards to `node`. Yield the port at which they arrive."""
     handshakes = TaskOwner()
 
@@ -52,7 +52,7 @@ async def accepting(node: PeerNode) -> AsyncIterator[int]:
 
 
 def members_route(host_key: bytes, port: int) -> web.RouteDef:
-    """Return the page's route for members' WebSockets, which it forwards to the `port` that `accepting` has yielded."""
+    """Return the page's route for members' WebSockets, which it forwards to the `port` from `accept_forwarded`."""
     ticket = websocket.ticket_for(host_key).encode()
     rate = RateLimit()
 

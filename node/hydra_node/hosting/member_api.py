@@ -166,7 +166,7 @@ class MemberApi:
                 raise _forbidden("takes jobs and campaigns only from members whom its host allows: ask the host")
 
     def _send(self, raw: Data) -> str:
-        check_flat(raw)
+        check_transaction_shape(raw)
         transaction = decode_transaction(raw)
         if transaction.type_id not in _SIMPLE_TRANSACTION_TYPES:
             raise _forbidden("accepts only transactions of types 0, 1 and 2")
@@ -200,7 +200,7 @@ class MemberApi:
         return self._unrestricted["eth_getLogs"](query)
 
 
-def check_flat(raw: bytes) -> None:
+def check_transaction_shape(raw: bytes) -> None:
     """Raise RefusalError if an RLP-encoded transaction has an access list, or more fields than any known type.
 
     Decoding RLP takes seconds for each megabyte of small or nested items. Only an access list can hold those, and no

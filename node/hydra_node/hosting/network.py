@@ -22,8 +22,8 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.keystore import check_name
 from hydra_node.client.client import Client
-from hydra_node.daemon import background, folder_of
-from hydra_node.daemon.onboarding import following_host
+from hydra_node.daemon import background, volunteer_folder
+from hydra_node.daemon.onboarding import restart_if_host_moves
 from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
@@ -215,7 +215,7 @@ class HostedNetwork:
                 self._boot_entry().remove()
 
             if is_member:
-                with following_host(session):
+                with restart_if_host_moves(session):
                     self._update_own_addresses(state)
             else:
                 self._join(state)
@@ -237,7 +237,7 @@ class HostedNetwork:
             was_running = supervisor.stop(self._folder.record_file)
             # The node comes second, so that the chain's clock already stands still when it stops serving.
             if self.is_own:
-                if background.stop(folder_of(self._session.config.home)):
+                if background.stop(volunteer_folder(self._session.config.home)):
                     self._session.note("this computer has stopped training too")
                 background.stop(self._session.node_folder, lambda each: each.rank is Rank.SERVICE)
             return was_running
@@ -246,7 +246,7 @@ class HostedNetwork:
         """Describe the network. Raises HydraError if it is not running, which says why."""
         pid = self._require_running()
         state = self._state()
-        found = state.reach or reach.HostReach((), "not checked yet")
+        found = state.reach or reach.HostReachability((), "not checked yet")
         problems = [
             found.problem,
             reach.check_proxy(self._folder),

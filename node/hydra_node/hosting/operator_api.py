@@ -3,7 +3,7 @@
 import msgspec
 
 from hydra_node.hosting.members import HostService
-from hydra_node.hosting.reach import HostReach
+from hydra_node.hosting.reach import HostReachability
 from hydra_node.roles.participant.computers import Computer
 
 STATE = "hydra_state"
@@ -32,7 +32,7 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
         slowed: The names of the members that have used up their share of the host's time.
     """
 
-    reach: HostReach | None
+    reach: HostReachability | None
     former_host: str
     is_paused: bool
     waiting_for: tuple[HostService, ...]

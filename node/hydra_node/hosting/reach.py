@@ -30,7 +30,7 @@ ISOLATION_ADVICE = (
 """Such callers never arrive, so a host cannot tell that anybody has tried. Its owner always gets this advice."""
 
 
-class HostReach(msgspec.Struct, frozen=True):
+class HostReachability(msgspec.Struct, frozen=True):
     """The `addresses` for a link, who can use them, and the `problem` with its remedy, if there is one."""
 
     addresses: tuple[str, ...]
@@ -40,7 +40,7 @@ class HostReach(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Surroundings:
+class NetworkSurvey:
     """What a host has found out about its place in the network.
 
     Attributes:
@@ -99,7 +99,7 @@ def check_proxy(folder: HostFolder) -> str:
     return ""
 
 
-async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) -> Surroundings:
+async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) -> NetworkSurvey:
     """Look around, and ask the router to forward the port if that could help. Repeat it to renew the forwarding."""
     own_host = default_route_host()
     resolved: list[str] = []
@@ -111,7 +111,7 @@ async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) ->
         await mapping.renew()
     port = mapping.external_port or options.port
     answers = await asyncio.gather(*(_answers(Endpoint(host, port), peer_id) for host in resolved))
-    return Surroundings(
+    return NetworkSurvey(
         own_host=own_host,
         resolved=tuple(resolved),
         answers=any(answers),
@@ -120,7 +120,7 @@ async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) ->
     )
 
 
-def assess(options: HostOptions, found: Surroundings, *, was_reached: bool) -> HostReach:
+def assess(options: HostOptions, found: NetworkSurvey, *, was_reached: bool) -> HostReachability:
     """Return a host's reach. `was_reached` says that a member on the internet has connected."""
     direct = _assess_port(options, found, was_reached=was_reached)
     if not options.proxy_url:
@@ -128,34 +128,38 @@ def assess(options: HostOptions, found: Surroundings, *, was_reached: bool) -> H
     # The port is then only a shortcut. Peers need an IP address of the host even so, as a label for its relay.
     has_label = not all(is_name(split_address(each)[0]) for each in direct.addresses)
     addresses = direct.addresses if has_label else (*direct.addresses, join_address(found.own_host, options.port))
-    return HostReach(addresses, f"wherever {options.proxy_url} can be opened")
+    return HostReachability(addresses, f"wherever {options.proxy_url} can be opened")
 
 
-def _assess_port(options: HostOptions, found: Surroundings, *, was_reached: bool) -> HostReach:
+def _assess_port(options: HostOptions, found: NetworkSurvey, *, was_reached: bool) -> HostReachability:
     given, port = options.given_host, options.port
     if found.resolved and not any(map(is_public, found.resolved)):
         private = (join_address(given, port),)
         if found.answers:
-            return HostReach(private, "this machine only" if is_loopback(given) else f"the private network of {given}")
-        return HostReach(private, "unknown", f"this host does not answer at {given}; check --address, or pass auto")
+            return HostReachability(
+                private, "this machine only" if is_loopback(given) else f"the private network of {given}"
+            )
+        return HostReachability(
+            private, "unknown", f"this host does not answer at {given}; check --address, or pass auto"
+        )
 
     public_host = given or (found.mapped.host if found.mapped else found.own_host)
     public = join_address(public_host, found.mapped.port if found.mapped else port)
     # Many routers do not forward a call to their own public address that comes from inside.
     addresses = tuple(dict.fromkeys([public, join_address(found.own_host, port)]))
     if was_reached:
-        return HostReach(addresses, "the internet, from which a member has connected")
+        return HostReachability(addresses, "the internet, from which a member has connected")
     if found.mapped and (not given or found.mapped.host in found.resolved):
-        return HostReach(addresses, f"the internet, through {public}, which the router has opened with UPnP")
+        return HostReachability(addresses, f"the internet, through {public}, which the router has opened with UPnP")
     if found.answers or (is_public(found.own_host) and not given):
-        return HostReach(addresses, f"the internet at {public}, unless a firewall blocks that TCP port")
+        return HostReachability(addresses, f"the internet at {public}, unless a firewall blocks that TCP port")
     remedy = _advise(options, found)
     # Unless the owner has named an address, a closed router is no problem: a group in one room needs nothing more.
     problem, advice = (remedy, "") if given else ("", remedy)
-    return HostReach(addresses, "unknown" if found.resolved else LOCAL_ONLY, problem, advice)
+    return HostReachability(addresses, "unknown" if found.resolved else LOCAL_ONLY, problem, advice)
 
 
-def _advise(options: HostOptions, found: Surroundings) -> str:
+def _advise(options: HostOptions, found: NetworkSurvey) -> str:
     """Say why members on the internet may not reach a host, and what to do."""
     given = options.given_host
     forward = f"forward TCP port {options.port} to {found.own_host} in your router"

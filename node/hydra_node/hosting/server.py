@@ -27,14 +27,14 @@ from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.hosting import cancellation, forwarding, reach, services, treasury
-from hydra_node.hosting.attendance import Attendance
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
+from hydra_node.hosting.computer_reports import ComputerReports
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Methods
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
 from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, HostState
-from hydra_node.hosting.reach import Surroundings
+from hydra_node.hosting.reach import NetworkSurvey
 from hydra_node.hosting.services import OrganizerPage, ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
 from hydra_node.p2p.address import ANY_IPV4, default_route_host, is_dualstack, is_loopback, is_public, local_hosts
@@ -84,11 +84,11 @@ async def run(folder: HostFolder) -> None:
         host = RunningHost(folder, producer, node, MemberBook.load(folder.members_file))
         stack.push_async_callback(host.endpoint.close)
         node.transport.share_port(greeting.PROTOCOL, host.endpoint.authenticate)
-        forwarding_port = await stack.enter_async_context(forwarding.accepting(node))
+        forwarding_port = await stack.enter_async_context(forwarding.accept_forwarded(node))
         write_private(folder.forwarding_file, str(forwarding_port).encode())
 
         # 4. Mine, deploy the contracts, and run the validator and the page. A failure of any part ends all.
-        await race(host.run_services(), host.watch_surroundings(), host.keep_time(), _mine(producer))
+        await race(host.run_services(), host.maintain_reachability(), host.run_clock(), _mine(producer))
 
 
 async def _mine(producer: PausingProducer) -> None:
@@ -113,12 +113,12 @@ class RunningHost:
         self._admission: MemberFilter = node.admission
         self._operator_key = node.admission.membership.member.public_key
         self._book = book
-        self._attendance = Attendance()
+        self._reports = ComputerReports()
         self._services = {service: ServiceProcess(folder, service) for service in HostService}
         self._organizer_page = OrganizerPage(folder)
         self._trusted_api = EthApi(self.producer)
         self._member_api = EthApi(self.producer, MAX_GAS)
-        self._surroundings: Surroundings | None = None
+        self._last_survey: NetworkSurvey | None = None
         self._was_reached = False
         self._former_host = ""
         self._contracts: tuple[Treasury, Deployment] | None = None
@@ -137,13 +137,13 @@ class RunningHost:
         book = self._book
         for each in self._services.values():
             book = book.add_service(each.service, each.member_key, each.account, services.CREDITS * HYDRA_TOKEN.unit)
-        self._adopt(book)
-        await asyncio.to_thread(funds.welcome, deployment, *map(book.named, HostService))
+        self._save_and_apply(book)
+        await asyncio.to_thread(funds.fund_members, deployment, *map(book.named, HostService))
         client = ChainClient(funds.rpc, deployment, state_dir=self._folder.run_folder)
         async with in_background(self._organizer_page.run(), *(each.run() for each in self._services.values())):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 
-    async def watch_surroundings(self) -> None:
+    async def maintain_reachability(self) -> None:
         """Announce the host in the local network and keep the router's port open, anew after each change of address."""
         is_hidden = is_loopback(self._node.host)
         while True:
@@ -158,11 +158,11 @@ class RunningHost:
 
     async def _survey(self) -> None:
         while True:
-            self._surroundings = await reach.survey(self._options, self._node.peer_id, self._node.reachability.mapping)
+            self._last_survey = await reach.survey(self._options, self._node.peer_id, self._node.reachability.mapping)
             self._was_reached |= self._has_member_from_the_internet()
             await asyncio.sleep(SURVEY_SECONDS)
 
-    async def keep_time(self) -> None:
+    async def run_clock(self) -> None:
         """Advance the chain's clock, except while the validator is down. Restart a validator that hangs."""
         validator = self._services[HostService.VALIDATOR]
         validator_key = validator.member_key
@@ -200,13 +200,13 @@ class RunningHost:
             outcome = self._book.admit(application.invitation, application.name, key, account)
             if isinstance(outcome, Refusal):
                 return outcome
-            self._adopt(outcome)
+            self._save_and_apply(outcome)
         member = self._book.with_key(key)
         if member is None:
             return Refusal.NOT_A_MEMBER
         return Refusal.REMOVED if member.is_removed else None
 
-    def _adopt(self, book: MemberBook) -> None:
+    def _save_and_apply(self, book: MemberBook) -> None:
         """Save a book, and then apply it to all connections."""
         if book != self._book:
             book.save(self._folder.members_file)
@@ -267,14 +267,14 @@ class RunningHost:
 
     async def _report(self, sender: GroupMember, report: Computer) -> None:
         """Take a member's report. Like `_computers`, it is a coroutine so that only the event loop uses the reports."""
-        self._attendance.note(sender, report, time.time())
+        self._reports.note(sender, report, time.time())
 
     async def _computers(self, key: bytes) -> list[Computer]:
         """Tell a sponsor which computers could train. People have given their names to the host's owner alone."""
         caller = self._book.with_key(key)
         if caller is None or not caller.may_sponsor:
             return []
-        found = self._attendance.computers(self._book, time.time())
+        found = self._reports.computers(self._book, time.time())
         if caller is self._book.owner:
             return found
         return [replace(each, name="somebody") if each.is_tab else each for each in found]
@@ -288,7 +288,7 @@ class RunningHost:
             async with self._welcoming:
                 if member not in self._welcomed:
                     arrived, self._newcomers = self._newcomers | {member}, set()
-                    await asyncio.to_thread(funds.welcome, deployment, *(arrived - self._welcomed))
+                    await asyncio.to_thread(funds.fund_members, deployment, *(arrived - self._welcomed))
                     self._welcomed |= arrived
         return msgspec.json.decode(deployment.to_json())
 
@@ -316,7 +316,7 @@ class RunningHost:
 
     def _change(self, changed: Callable[[], MemberBook]) -> None:
         try:
-            self._adopt(changed())
+            self._save_and_apply(changed())
         except (HydraError, OSError) as error:
             raise RefusalError(str(error)) from error
 
@@ -325,7 +325,7 @@ class RunningHost:
         callers = self.endpoint.callers
         slowed = {key for key, caller in callers.items() if caller.budget and caller.budget.is_used_up(now)}
         self._was_reached |= self._has_member_from_the_internet()
-        found = self._surroundings
+        found = self._last_survey
         return HostState(
             reach=reach.assess(self._options, found, was_reached=self._was_reached) if found else None,
             former_host=self._former_host if self._former_host != default_route_host() else "",
@@ -333,6 +333,6 @@ class RunningHost:
             waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
             failures=tuple(each.failure for each in self._services.values() if each.failure),
             organizer_failure=self._organizer_page.failure,
-            computers=self._attendance.computers(self._book, time.time()),
+            computers=self._reports.computers(self._book, time.time()),
             slowed=tuple(member.name for member in self._book.current if member.key in slowed),
         )

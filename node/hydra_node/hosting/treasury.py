@@ -91,7 +91,7 @@ class Treasury:
             raise HydraError(what, remedy=f"restore a backup; or, {_how_to_begin_anew(self.folder)}") from None
         return deployment
 
-    def welcome(self, deployment: Deployment, *members: GroupMember) -> None:
+    def fund_members(self, deployment: Deployment, *members: GroupMember) -> None:
         """Give newcomers their credits and gas. It is safe to repeat."""
         grants = {}
         for member in members:

@@ -69,7 +69,7 @@ class PeerDisconnectedError(PeerError):
     """The connection closed while a response was pending."""
 
 
-def public_name(protocol: str) -> str:
+def redact_protocol(protocol: str) -> str:
     """Return a protocol's name for errors and logs. What follows a `#` grants access, and is omitted."""
     return protocol.partition("#")[0]
 
@@ -82,7 +82,7 @@ class RemoteError(PeerError):
     """The peer responded with an error. `name` is the remote exception's class name."""
 
     def __init__(self, peer: str, protocol: str, name: str, text: str) -> None:
-        super().__init__(f"peer {peer} refused a {public_name(protocol)} request with {name}: {text}")
+        super().__init__(f"peer {peer} refused a {redact_protocol(protocol)} request with {name}: {text}")
         self.name = name
 
 
@@ -113,12 +113,12 @@ class PortUnavailableError(PeerError):
             errno.EACCES: "choose port 1024 or higher",
         }
         return cls(
-            f"cannot listen on {host} port {port} ({kind}): {reason(error)}",
+            f"cannot listen on {host} port {port} ({kind}): {describe_error(error)}",
             remedy=remedies.get(error.errno or 0, "stop the process using it, or choose another port"),
         )
 
 
-def reason(error: OSError | PeerError) -> str:
+def describe_error(error: OSError | PeerError) -> str:
     """Describe an error without the details that differ between event loops and operating systems."""
     if isinstance(error, PeerError):
         return str(error)

@@ -34,7 +34,7 @@ from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, StartWorker, StretchReplay
 from hydra_node.session.node import WalletNode
-from hydra_node.session.operation import if_interrupted
+from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
 from hydra_node.system import ray_cluster, terminal
 from hydra_node.system.ray_cluster import RayConnection
@@ -115,7 +115,7 @@ class JobVerification:
         saved = KeptCheckpoints(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
         start = await self._start(certified, saved, stop)
         planned = await asyncio.to_thread(verification.plan_stretches, certified, start, stop, self.kept)
-        with if_interrupted(
+        with report_if_canceled(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
         ):
             workers = await self._ray_workers(certified, sandbox, len(planned)) if self.cluster else []
@@ -233,7 +233,7 @@ class JobVerification:
             return outcome_of(self.client.history, accused) is not AccusationOutcome.OPEN
 
         warning = "the bond is lost unless validators get the evidence: repeat the command"
-        with if_interrupted(self.report, Notice(warning, Topic.INTERRUPTED, job=self.number)):
+        with report_if_canceled(self.report, Notice(warning, Topic.INTERRUPTED, job=self.number)):
             await lifecycle.wait_for(self.client, self.number, is_judged, "the accusation was judged")
         outcome = outcome_of(self.client.history, accused)
         text = f"the accusation {outcome}"

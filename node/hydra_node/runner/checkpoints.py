@@ -17,7 +17,7 @@ from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.deployment import chain_name
-from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.system import filesystem
 
 if TYPE_CHECKING:

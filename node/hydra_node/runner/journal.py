@@ -42,7 +42,7 @@ from hydra_node.compute.engine.manifest import ProgramLayout
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads

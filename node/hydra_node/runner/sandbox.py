@@ -33,7 +33,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import CACHE_BYTES
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.piped import BlockService
+from hydra_node.ipfs.kubo.sandbox_pipe import BlockService
 from hydra_node.runner import sandboxed
 from hydra_node.runner.sandboxed import JobSummary
 from hydra_node.system import allocator

@@ -179,7 +179,7 @@ class WalletNode:
 
     def _register(self, rank: Rank, client: ChainClient | None) -> contextlib.AbstractContextManager[Registration]:
         unlocked = client is not None and client.sender is not None
-        return register(self.folder, rank, unlocked=unlocked, **served_by(client))
+        return register(self.folder, rank, unlocked=unlocked, **network_and_account(client))
 
     def _with(self, **settings: Any) -> WalletNode:
         return WalletNode(replace(self.session, config=replace(self.session.config, **settings)))
@@ -253,7 +253,7 @@ def _log_event(event: Event) -> None:
     log.warning("%s", event)
 
 
-def served_by(client: ChainClient | None) -> dict[str, str]:
+def network_and_account(client: ChainClient | None) -> dict[str, str]:
     """Return the network and the account of a chain connection, for `ProcessRecord.serves`."""
     if client is None:
         return {}

@@ -158,7 +158,7 @@ class Operation(Generic[T]):
 
 
 @contextlib.contextmanager
-def if_interrupted(report: Listener, event: Event) -> Iterator[None]:
+def report_if_canceled(report: Listener, event: Event) -> Iterator[None]:
     """Report how to resume, if the enclosed part of a coroutine is canceled."""
     try:
         yield

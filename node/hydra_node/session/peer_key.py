@@ -82,7 +82,7 @@ async def watch(host: Host, start_guest: StartGuest) -> NoReturn:
     """
     while True:
         await asyncio.sleep(WATCH_SECONDS)
-        rival = await host.node.rival_addresses()
+        rival = await host.node.conflicting_addresses()
         if rival:
             async with start_guest() as guest:
                 await require_unused(guest, host.peer_id, rival, host.node.transport.incarnation)

@@ -61,7 +61,7 @@ class Cause(Enum):
 _full_disks: dict[Path, dict[Cause, float]] = {}
 
 
-def cause_of(error: BaseException) -> Cause | None:
+def transient_cause(error: BaseException) -> Cause | None:
     """Return the cause of a failure, or None if trying again would not help."""
     origins = list(_origins(error))
     if any(map(_is_lack_of_space, origins)):
@@ -97,7 +97,7 @@ def is_disk_full(folder: Path) -> bool:
         return False
 
 
-async def again_after_restore(work: Callable[[], Awaitable[T]]) -> T:
+async def retry_after_restore(work: Callable[[], Awaitable[T]]) -> T:
     """Return the result of `work`, which begins again, with a fresh state, whenever a host restores an older backup."""
     while True:
         try:
@@ -148,7 +148,7 @@ class Recovery:
         first = error
         while isinstance(first, ExceptionGroup):
             first = first.exceptions[0]
-        cause = cause_of(first)
+        cause = transient_cause(first)
         # Not every error of a full disk says so, such as one that has crossed from the block store's server.
         is_of_storage = any(isinstance(each, OSError | sqlite3.Error | StorageError) for each in _origins(first))
         if is_of_storage and is_disk_full(self._folder):

@@ -22,7 +22,7 @@ from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.allreduce.runtime.rendezvous import Rendezvous
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.p2p import tasks
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import PeerError

@@ -12,12 +12,12 @@ import pytest
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dht.messages import (
     CLIENT_ID,
-    Find,
+    FindRequest,
     Ping,
     Response,
     Retry,
     Signed,
-    Store,
+    StoreRequest,
     decode,
     encode,
     node_id_of,
@@ -165,7 +165,7 @@ async def test_garbage_and_forged_records_change_nothing() -> None:
             encode(Ping(b"1234", b"short")),
         ]:
             transport.sendto(data, target)
-        transport.sendto(encode(Store(b"87654321", me, encode(forged))), target)
+        transport.sendto(encode(StoreRequest(b"87654321", me, encode(forged))), target)
         async with asyncio.timeout(30):
             while not isinstance(reply := decode(await stranger.got.get()), Signed):
                 pass
@@ -197,9 +197,9 @@ async def test_spoofed_request_is_not_amplified() -> None:
         loop = asyncio.get_running_loop()
         transport, stranger = await loop.create_datagram_endpoint(RawEndpoint, local_addr=("127.0.0.1", 0))
         target = (address_of(a).host, address_of(a).port)
-        question = Find(b"12345678", CLIENT_ID, location_of("k"), True)
+        question = FindRequest(b"12345678", CLIENT_ID, location_of("k"), True)
         record = make_record(b.identity, "small", b"", sequence=1, expires=int(time.time()) + 600)
-        storing = Store(b"12345678", CLIENT_ID, encode(record), nodes=True)
+        storing = StoreRequest(b"12345678", CLIENT_ID, encode(record), nodes=True)
         for asked, cookie in ((storing, b""), (question, b""), (question, b"guessed!")):
             data = encode(msgspec.structs.replace(asked, cookie=cookie))
             transport.sendto(data, target)

@@ -15,7 +15,7 @@ from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport import connection, manager, tcp
-from hydra_node.p2p.transport.frames import Message, MessageHeader, MessageType, encode_head
+from hydra_node.p2p.transport.frames import Message, MessageHeader, MessageType, encode_header
 from hydra_node.p2p.transport.rate_limit import subnet_of
 from tests.support.p2p.peers import RawClient, peer, until
 
@@ -34,7 +34,7 @@ async def test_a_peer_that_requests_without_reading_is_dropped(monkeypatch: pyte
         client.say(client.prove(Identity.generate(), await client.challenge()))
         await client.result()
         for stream in range(1, 12):
-            client.write(encode_head(stream, MessageHeader(MessageType.REQUEST, "large", 0, b"", 0)))
+            client.write(encode_header(stream, MessageHeader(MessageType.REQUEST, "large", 0, b"", 0)))
         await asyncio.wait_for(dropped.wait(), 30)
         with contextlib.suppress(ssl.SSLError):  # it has not read the responses
             await client.hang_up()
@@ -94,7 +94,7 @@ async def test_an_idle_connection_does_not_keep_its_last_payload(monkeypatch: py
         client = await RawClient.dial(node)
         client.say(client.prove(Identity.generate(), await client.challenge()))
         await client.result()
-        client.write(encode_head(1, MessageHeader(MessageType.ONE_WAY, "note", 0, b"", 0)))
+        client.write(encode_header(1, MessageHeader(MessageType.ONE_WAY, "note", 0, b"", 0)))
         await until(lambda: bool(payloads))
         await until(lambda: sys.getrefcount(payloads[0]) == 2)  # the list and the argument
         await client.hang_up()

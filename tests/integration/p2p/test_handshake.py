@@ -10,7 +10,7 @@ from hydra_node.p2p.errors import NotAdmittedError, PeerError, PeerUnreachableEr
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import manager, tcp
-from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
+from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_header
 from hydra_node.p2p.transport.handshake import (
     Challenge,
     DuplicateConnectionError,
@@ -98,8 +98,8 @@ async def test_man_in_the_middle_proof_is_refused() -> None:
         bytes(5000),
         b"\xff" * 5000,
         b"\0\0\0\x08no proof",
-        encode_head(0, MessageHeader(MessageType.REQUEST, "echo/1", 0, b"", 0)),
-        encode_head(0, MessageHeader(MessageType.ONE_WAY, "echo/1", 0, b"", 1000)),
+        encode_header(0, MessageHeader(MessageType.REQUEST, "echo/1", 0, b"", 0)),
+        encode_header(0, MessageHeader(MessageType.ONE_WAY, "echo/1", 0, b"", 1000)),
     ],
 )
 async def test_protocol_violation_drops_only_the_client(data: bytes) -> None:

@@ -83,23 +83,23 @@ async def test_requests_for_handshakes_are_charged_to_their_machine(monkeypatch:
         pretend(hub, neighbor, MEMBER)
 
         await request_dial_back(flooder, address_of(hub))
-        with await flooder.transport.tunnels.open(hub.peer_id, target.peer_id):
+        with await flooder.transport.circuits.open(hub.peer_id, target.peer_id):
             with pytest.raises(RemoteError, match=PeerBusyError.__name__):
-                await flooder.transport.tunnels.open(hub.peer_id, target.peer_id)
+                await flooder.transport.circuits.open(hub.peer_id, target.peer_id)
             with pytest.raises(RemoteError, match=PeerBusyError.__name__):
                 await request_dial_back(flooder, address_of(hub))
             await neighbor.connect(address_of(hub).circuit_to(target.peer_id))
 
 
 async def test_one_peers_circuits_do_not_displace_anothers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "MAX_TUNNELS", 2 * relay.MAX_TUNNELS_PER_PEER)
+    monkeypatch.setattr(relay, "MAX_CIRCUITS", 2 * relay.MAX_CIRCUITS_PER_PEER)
     async with peer() as hub, peer() as target, peer() as flooder, peer() as neighbor:
         for each in (target, flooder):
             await each.connect(address_of(hub))
         await neighbor.connect(address_of(hub).circuit_to(target.peer_id))
         circuit = neighbor.transport.connection(target.peer_id)
         with contextlib.ExitStack() as stack:
-            for _ in range(2 * relay.MAX_TUNNELS):
-                stack.enter_context(await flooder.transport.tunnels.open(hub.peer_id, target.peer_id))
+            for _ in range(2 * relay.MAX_CIRCUITS):
+                stack.enter_context(await flooder.transport.circuits.open(hub.peer_id, target.peer_id))
             await neighbor.request(target.peer_id, "echo/1")
         assert neighbor.transport.connection(target.peer_id) is circuit

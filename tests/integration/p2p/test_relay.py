@@ -213,11 +213,11 @@ async def test_responses_carry_nothing_past_the_limit() -> None:
 
 @pytest.mark.parametrize("victim_dials", [False, True])
 async def test_a_stranger_cannot_hold_all_circuits(victim_dials: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "MAX_TUNNELS", 2)
+    monkeypatch.setattr(relay, "MAX_CIRCUITS", 2)
     async with peer() as middle, peer() as victim, peer() as honest, peer() as stranger:
 
         async def open_circuits() -> None:
-            for _ in range(relay.MAX_TUNNELS):
+            for _ in range(relay.MAX_CIRCUITS):
                 header = msgspec.msgpack.encode(relay.RelayHeader(victim.peer_id, os.urandom(16), 0))
                 await stranger.request(middle.peer_id, relay.HOP_PROTOCOL, header)
 
@@ -231,13 +231,13 @@ async def test_a_stranger_cannot_hold_all_circuits(victim_dials: bool, monkeypat
             await open_circuits()
         assert (await connection.request("echo/1", Message(b"x"), TIMEOUT)).body == b"x"
         assert connection.relay == middle.peer_id
-        assert len(victim.transport.tunnels._endpoints) == relay.MAX_TUNNELS + victim_dials
+        assert len(victim.transport.circuits._endpoints) == relay.MAX_CIRCUITS + victim_dials
 
 
 async def test_a_flood_of_circuits_does_not_cut_a_contributor_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(relay, "MAX_TUNNELS", 2)
+    monkeypatch.setattr(relay, "MAX_CIRCUITS", 2)
     data = b"a submission"
     cid = Cid.of(Multicodec.RAW, data)
     source, target = BlockStore(tmp_path / "source"), BlockStore(tmp_path / "target")
@@ -252,7 +252,7 @@ async def test_a_flood_of_circuits_does_not_cut_a_contributor_off(
         monkeypatch.setattr(peer_discovery, "validator_ids", lambda _: frozenset())
         async with peer_discovery.discover_peers(contributor, MagicMock(poller=fast_poller())):
             await until(lambda: contributor.peer_id in validator.peers)
-            for _ in range(4 * relay.MAX_TUNNELS):
+            for _ in range(4 * relay.MAX_CIRCUITS):
                 header = msgspec.msgpack.encode(relay.RelayHeader(contributor.peer_id, os.urandom(16), 0))
                 await stranger.request(validator.peer_id, relay.HOP_PROTOCOL, header)
             await BlockExchange(validator, target).fetch(cid)

@@ -70,7 +70,9 @@ async def test_large_dht_records_do_not_multiply_what_a_subnet_gets(monkeypatch:
         record = records.make_record(Identity.generate(), "bait", bytes(2900), sequence=1, expires=3600)
         storage.put(record.location, record, 0, "")
     dht = DhtProtocol(Identity.generate(), storage, lambda: 0)
-    request = messages.encode(messages.Find(bytes(8), messages.CLIENT_ID, record.location, True, "", prove=False))
+    request = messages.encode(
+        messages.FindRequest(bytes(8), messages.CLIENT_ID, record.location, True, "", prove=False)
+    )
     seconds = 60
     sent = 0
     with monkeypatch.context() as patch:

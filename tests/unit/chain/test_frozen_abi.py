@@ -24,7 +24,7 @@ TOLERATED_ERRORS = {"BondNotDue", "NothingDue", "NothingToClaim"}  # when somebo
 FORMATS: list[type[msgspec.Struct]] = [
     *(Deployment, Origin, rewards._Published, rewards._PublishedLeaf),
     *(handshake.Challenge, handshake.Proof, handshake.HandshakeResult, frames.MessageHeader),
-    *(messages.Contact, messages.Ping, messages.Find, messages.Retry, messages.Signed, messages.Response),
+    *(messages.Contact, messages.Ping, messages.FindRequest, messages.Retry, messages.Signed, messages.Response),
     records.Record,
 ]
 

@@ -14,7 +14,7 @@ import pytest
 
 from hydra_node import Client, ComputerState, Config, HydraError, Limits, Volunteer
 from hydra_node.daemon import activity, governor, saved_password
-from hydra_node.daemon.__main__ import Service
+from hydra_node.daemon.__main__ import EnrolledDaemon
 from hydra_node.daemon.activity import Activity, TrainerState
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.daemon.training import limit_source
@@ -132,7 +132,7 @@ async def test_a_running_trainer_follows_its_owner(
 
     volunteer.pause()
     with register(tmp_path, Rank.EXCLUSIVE):
-        async with asyncio.timeout(30), trainer.governing(applied.put_nowait):
+        async with asyncio.timeout(30), trainer.enforce_limits(applied.put_nowait):
             assert trainer.current_pause_reason() and volunteer.status().trainers[0].state is TrainerState.PAUSED
             assert str(trainer.describe()[0]).endswith("is paused (paused by its owner)")
             volunteer.resume()
@@ -168,7 +168,7 @@ def test_a_failed_audit_pauses_until_the_owner_resumes(tmp_path: Path, volunteer
     enrollment = Enrollment(
         wallet="me", trains=True, address="0x1", keyring_entry="0x1", escrow="0x2", min_pay_wei=None, variables={}
     )
-    Service(tmp_path, enrollment).on_event(Notice("banned", Topic.BANNED, job=3))
+    EnrolledDaemon(tmp_path, enrollment).on_event(Notice("banned", Topic.BANNED, job=3))
     assert "wrong result in job 3" in volunteer.status().paused
 
 
@@ -185,7 +185,7 @@ def test_a_missing_keyring_has_a_remedy() -> None:
 @pytest.mark.parametrize("is_banned", [False, True])
 def test_a_ban_while_the_computer_was_off_pauses_once(tmp_path: Path, volunteer: Volunteer, is_banned: bool) -> None:
     activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 1, job=3)))
-    service = Service(
+    service = EnrolledDaemon(
         tmp_path,
         Enrollment(
             wallet="me", trains=True, address="0x1", keyring_entry="0x1", escrow="0x2", min_pay_wei=None, variables={}

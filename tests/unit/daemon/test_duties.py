@@ -15,7 +15,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.daemon import duties as module
-from hydra_node.daemon.duties import DEVNET_GRACE_SECONDS, Duties, is_finished
+from hydra_node.daemon.duties import DEVNET_GRACE_SECONDS, DutyRunner, is_finished
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError
@@ -43,7 +43,7 @@ async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
     monkeypatch.setattr(module, "build_dataset", build := AsyncMock(side_effect=outcomes))
 
     async def run_until_idle() -> None:
-        duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
+        duties, tasks = DutyRunner(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
         tasks.start(duties.run())
         await eventually(lambda: is_finished(duties, client, ""))
         await tasks.close()
@@ -55,7 +55,7 @@ async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
 
 async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: MagicMock, tmp_path: Path) -> None:
     client.history.job_ids = lambda *_, **__: []
-    duties = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path))
+    duties = DutyRunner(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path))
     with register(tmp_path, Rank.COMMAND):
         await duties._poll()
         assert not duties.idle
@@ -67,7 +67,7 @@ async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: Ma
 
 async def test_only_a_lasting_outage_of_a_local_devnet_ends_the_node(client: MagicMock, tmp_path: Path) -> None:
     client.history.refresh.side_effect = RpcUnavailableError("down")
-    duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
+    duties, tasks = DutyRunner(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
     tasks.start(duties.run())
     await eventually(lambda: duties.delayed_at)
     assert not is_finished(duties, client, "")

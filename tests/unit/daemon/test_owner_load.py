@@ -7,10 +7,10 @@ from itertools import groupby
 import psutil
 import pytest
 
-from hydra_node.daemon.owner_load import Load, LoadMeter, OwnerDemand
+from hydra_node.daemon.owner_load import LoadMeter, LoadSample, OwnerDemand
 from hydra_node.system.processes import python_command, spawn
 
-BUSY, QUIET, SWAPPING = Load(1, 0.9, 0.5), Load(1, 0.1, 0.5), Load(1, 0.1, 0.01)
+BUSY, QUIET, SWAPPING = LoadSample(1, 0.9, 0.5), LoadSample(1, 0.1, 0.5), LoadSample(1, 0.1, 0.01)
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ BUSY, QUIET, SWAPPING = Load(1, 0.9, 0.5), Load(1, 0.1, 0.5), Load(1, 0.1, 0.01)
         pytest.param([SWAPPING] + [QUIET] * 700, [600], id="memory that the pause frees"),
     ],
 )
-def test_seconds_of_each_pause(loads: list[Load], pauses: list[int]) -> None:
+def test_seconds_of_each_pause(loads: list[LoadSample], pauses: list[int]) -> None:
     demand = OwnerDemand()
     reasons = [demand.observe(load, 0.25) for load in loads]
     assert [len(list(seconds)) for reason, seconds in groupby(reasons) if reason] == pauses

@@ -52,7 +52,11 @@ async def serving(folder: Path, forwarding_port: int) -> AsyncIterator[Page]:
 
 @pytest.fixture
 async def page(tmp_path: Path) -> AsyncIterator[Page]:
-    async with PeerNode.start(HOST) as node, forwarding.accepting(node) as port, serving(tmp_path, port) as running:
+    async with (
+        PeerNode.start(HOST) as node,
+        forwarding.accept_forwarded(node) as port,
+        serving(tmp_path, port) as running,
+    ):
         yield running
 
 

@@ -11,7 +11,7 @@ from hydra_node.chain.rpc.transport import MAX_JSON_VALUES, RpcEndpoint
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet import jsonrpc
 from hydra_node.devnet.jsonrpc import RefusalError, SimulatedCall
-from hydra_node.hosting.member_api import check_flat
+from hydra_node.hosting.member_api import check_transaction_shape
 
 ADDRESS = "0x" + "11" * 20
 TRANSFER = {"to": ADDRESS, "gas": 21_000, "nonce": 0, "chainId": 1, "data": bytes(range(200))}
@@ -20,7 +20,7 @@ FEES = {"maxFeePerGas": 2, "maxPriorityFeePerGas": 1}
 
 @pytest.mark.parametrize("fees", [{"gasPrice": 1}, {"gasPrice": 1, "accessList": []}, FEES])
 def test_ordinary_transactions_are_flat(fees: dict[str, object]) -> None:
-    check_flat(bytes(Wallet.create().sign_transaction(TRANSFER | fees)))
+    check_transaction_shape(bytes(Wallet.create().sign_transaction(TRANSFER | fees)))
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ def test_ordinary_transactions_are_flat(fees: dict[str, object]) -> None:
 )
 def test_other_transactions_are_refused_undecoded(raw: bytes) -> None:
     with pytest.raises(RefusalError):
-        check_flat(raw)
+        check_transaction_shape(raw)
 
 
 @pytest.mark.parametrize("fields", [{"params": [{"to": ADDRESS, "unread": [[], []]}]}, {"params": [{}], "id": [[]]}])

@@ -14,7 +14,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.gateway.server import load_certificate
 from hydra_node.hosting import certificate
 from hydra_node.hosting.folder import HostFolder, HostOptions
-from hydra_node.hosting.reach import HostReach, Surroundings, assess, page_url
+from hydra_node.hosting.reach import HostReachability, NetworkSurvey, assess, page_url
 from hydra_node.p2p.address import Endpoint
 from hydra_node.p2p.identity import Identity
 from hydra_node.system import autostart
@@ -22,8 +22,10 @@ from hydra_node.system import autostart
 LAN, PUBLIC = "192.168.1.5", "11.0.0.2"
 
 
-def reach(address: str = "auto", *, was_reached: bool = False, own_host: str = LAN, **found: object) -> HostReach:
-    return assess(HostOptions(address=address), Surroundings(own_host=own_host, **found), was_reached=was_reached)
+def reach(
+    address: str = "auto", *, was_reached: bool = False, own_host: str = LAN, **found: object
+) -> HostReachability:
+    return assess(HostOptions(address=address), NetworkSurvey(own_host=own_host, **found), was_reached=was_reached)
 
 
 def test_a_link_has_the_routers_address_and_one_for_the_same_home() -> None:
@@ -51,7 +53,7 @@ def test_a_given_address_is_doubted_until_somebody_has_reached_it() -> None:
 
 def test_a_host_with_a_proxy_needs_no_open_port() -> None:
     options = HostOptions(public_url="https://Class.example.org/")
-    found = assess(options, Surroundings(own_host=LAN, router_failure="no router offers UPnP"), was_reached=False)
+    found = assess(options, NetworkSurvey(own_host=LAN, router_failure="no router offers UPnP"), was_reached=False)
     assert (found.addresses, found.problem) == ((f"{LAN}:8490",), "")
     assert options.proxy_address == "wss:class.example.org:443"
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.ipfs.disk import atomic_create, atomic_write
+from hydra_node.ipfs.atomic_files import atomic_create, atomic_write
 from hydra_node.ipfs.errors import StorageError
 from tests.support.systems import not_on_windows
 

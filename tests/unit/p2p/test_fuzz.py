@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from hydra_node.p2p.dht import messages, rpc
-from hydra_node.p2p.dht.messages import Contact, Find, Ping, Response, Retry, Store, node_id_of, sign
+from hydra_node.p2p.dht.messages import Contact, FindRequest, Ping, Response, Retry, StoreRequest, node_id_of, sign
 from hydra_node.p2p.dht.records import RecordStore, make_record
 from hydra_node.p2p.errors import FrameError
 from hydra_node.p2p.identity import Identity
@@ -25,7 +25,7 @@ from hydra_node.p2p.transport.frames import (
     MessageType,
     data_prefix,
     encode_control,
-    encode_head,
+    encode_header,
 )
 from tests.support.seeds import SEED
 
@@ -61,7 +61,7 @@ def frames(draw: random.Random) -> Iterator[bytes]:
     while True:
         stream = draw.randrange(4)
         size = draw.choice([0, 10, 5000, 99_999, 100_001, 2**40])
-        yield encode_head(stream, MessageHeader(MessageType(draw.randrange(4)), "echo/1", 0, draw.randbytes(9), size))
+        yield encode_header(stream, MessageHeader(MessageType(draw.randrange(4)), "echo/1", 0, draw.randbytes(9), size))
         length = draw.choice([1, 10, 5000])
         yield data_prefix(stream, length) + bytes(length)
         yield encode_control(draw.choice([FrameKind.RESET, FrameKind.PING, FrameKind.PONG]), stream)
@@ -109,9 +109,9 @@ async def test_no_datagram_breaks_a_node() -> None:
         messages.encode(each)
         for each in (
             Ping(tag, sender, prove=False),
-            Store(tag, sender, msgspec.msgpack.encode(record), nodes=True),
-            Store(tag, sender, msgspec.msgpack.encode(record), prove=False),
-            Find(tag, sender, sender, True, prove=False),
+            StoreRequest(tag, sender, msgspec.msgpack.encode(record), nodes=True),
+            StoreRequest(tag, sender, msgspec.msgpack.encode(record), prove=False),
+            FindRequest(tag, sender, sender, True, prove=False),
             Retry(tag, tag),
             Response(tag, sender, nodes=[Contact(sender, "192.0.2.1", 1)] * 16),
             sign(other, Response(tag, sender)),

@@ -27,9 +27,9 @@ from hydra_node.compute.engine.state import TrainState, checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.piped import PipedClient
+from hydra_node.ipfs.kubo.sandbox_pipe import PipedClient
 from hydra_node.protocol.jobs import estimate
 from hydra_node.protocol.jobs.job_files import TrainingJob
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence

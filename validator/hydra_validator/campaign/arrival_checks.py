@@ -19,7 +19,7 @@ import msgspec
 
 from hydra_node.chain.database import open_database
 from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission
-from hydra_node.session.recovery import Cause, cause_of
+from hydra_node.session.recovery import Cause, transient_cause
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.campaign.sandboxed import SandboxedScoring, StoredSubmission
@@ -136,7 +136,7 @@ class ArrivalChecker:
                         found = await check(submission, is_due)
                     except SandboxFailedError as error:
                         # A full disk is not the submission's fault, so it does not count against it.
-                        self.failures[submission.id] += cause_of(error) is not Cause.FULL_DISK
+                        self.failures[submission.id] += transient_cause(error) is not Cause.FULL_DISK
                         raise
                     seen.add(submission.id)
                     if is_due:

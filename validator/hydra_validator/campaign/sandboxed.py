@@ -17,7 +17,7 @@ from hydra_node.compute.engine.precompile import compile_kernels
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.piped import BlockService, PipedClient
+from hydra_node.ipfs.kubo.sandbox_pipe import BlockService, PipedClient
 from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.clip_quality import ClipMeasures

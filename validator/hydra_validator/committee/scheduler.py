@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 import psutil
 from cachetools import LRUCache
 
-from hydra_node.session.recovery import Cause, cause_of
+from hydra_node.session.recovery import Cause, transient_cause
 from hydra_node.system.memory import MEMORY_SHARE
 from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError
@@ -120,7 +120,7 @@ class SandboxScheduler:
             now = time.monotonic()
             reason = f"could not check {subject}: {error.what}"
             # After a full disk, a pause that kept doubling would last as long again as the outage.
-            doubled = 0.0 if cause_of(error) is Cause.FULL_DISK else 2 * earlier.pause
+            doubled = 0.0 if transient_cause(error) is Cause.FULL_DISK else 2 * earlier.pause
             pause = max(MIN_PAUSE_SECONDS, now - started, doubled)
             self._failures[subject] = _Failure(reason, pause, now + pause)
             raise SandboxFailedError(reason) from error

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from filelock import FileLock, Timeout
 
-from hydra_node.ipfs.disk import move
+from hydra_node.ipfs.atomic_files import move
 from hydra_node.ipfs.errors import (
     BlockNotFoundError,
     CorruptBlockError,

@@ -99,11 +99,11 @@ class DecryptingReader:
     def _receive(self) -> int:
         """Read the next segment and return its plaintext size."""
         prefix = memoryview(bytearray(_SIZE.size))
-        fill(self._connection, prefix)
+        read_exactly(self._connection, prefix)
         size = int(_SIZE.unpack(prefix)[0])
         if not _TAG < size <= len(self._ciphertext):
             raise MalformedFrameError(f"invalid encrypted segment size: {size} bytes")
-        fill(self._connection, self._ciphertext[:size])
+        read_exactly(self._connection, self._ciphertext[:size])
         return size - _TAG
 
     def _open(self, size: int, buffer: memoryview) -> None:
@@ -114,7 +114,7 @@ class DecryptingReader:
         self._count += 1
 
 
-def fill(source: ByteSource, view: memoryview) -> None:
+def read_exactly(source: ByteSource, view: memoryview) -> None:
     """Read until `view` is full. Raises PeerDisconnectedError."""
     while view:
         try:
@@ -226,7 +226,7 @@ class InboundPayload:
         view = memoryview(buffer).cast("B")
         if len(view) > self.left:
             raise ValueError(f"cannot read {len(view)} bytes: the payload has {self.left} left")
-        fill(self._source, view)
+        read_exactly(self._source, view)
         self.left -= len(view)
 
     def read(self) -> memoryview:
@@ -283,7 +283,7 @@ class BulkReceiver:
 
 def _read(source: ByteSource, size: int) -> bytes:
     buffer = bytearray(size)
-    fill(source, memoryview(buffer))
+    read_exactly(source, memoryview(buffer))
     return bytes(buffer)
 
 

@@ -1,6 +1,6 @@
 """DHT wire messages: typed, size-limited, one per datagram.
 
-    request     Ping, Store, Find     carries a random 8-byte tag
+    request     Ping, StoreRequest, FindRequest     carries a random 8-byte tag
     response    Response              echoes the tag
     response    Signed(Response)      the same, signed with the key that the node ID is derived from
     response    Retry                 demands an address validation cookie, see `rate_limit`
@@ -62,7 +62,7 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
     prove: bool = True
 
 
-class Store(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
+class StoreRequest(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
     """Kademlia STORE. With `nodes`, also requests the contacts closest to the record."""
 
     tag: Tag
@@ -73,7 +73,7 @@ class Store(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
     prove: bool = True
 
 
-class Find(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.find"):
+class FindRequest(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.find"):
     """Kademlia FIND_NODE or, with `records`, FIND_VALUE for the publishers that sort after `after`."""
 
     tag: Tag
@@ -111,7 +111,7 @@ class Response(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.answer"
     more: bool = False
 
 
-Request = Ping | Store | Find
+Request = Ping | StoreRequest | FindRequest
 Datagram = Request | Retry | Signed | Response
 
 _decoder = msgspec.msgpack.Decoder(Datagram)

@@ -20,7 +20,17 @@ from kademlia.routing import RoutingTable as KBucketTable
 
 from hydra_node.p2p.address import can_reach, is_unicast_ip, map_ipv4, unmap_ipv4
 from hydra_node.p2p.dht import messages
-from hydra_node.p2p.dht.messages import Address, Contact, Find, Ping, Request, Response, Retry, Signed, Store
+from hydra_node.p2p.dht.messages import (
+    Address,
+    Contact,
+    FindRequest,
+    Ping,
+    Request,
+    Response,
+    Retry,
+    Signed,
+    StoreRequest,
+)
 from hydra_node.p2p.dht.records import Record, RecordStore
 from hydra_node.p2p.dht.records import decode as decode_record
 from hydra_node.p2p.dht.records import encode as encode_record
@@ -186,13 +196,13 @@ class DhtProtocol(asyncio.DatagramProtocol):
         verified = self._verified.get(contact.address) == contact.node_id
         if not verified and await self.find(contact, record.location, records=False) is None:
             return None
-        return await self._ask(contact, Store(self._tag(), self._sender(), encode_record(record), nodes=True))
+        return await self._ask(contact, StoreRequest(self._tag(), self._sender(), encode_record(record), nodes=True))
 
     async def find(self, contact: Contact, target: bytes, *, records: bool, after: str = "") -> Response | None:
         """Send FIND_NODE or FIND_VALUE. Return None on timeout or if a different node responds."""
-        return await self._ask(contact, Find(self._tag(), self._sender(), target, records, after))
+        return await self._ask(contact, FindRequest(self._tag(), self._sender(), target, records, after))
 
-    async def _ask(self, contact: Contact, request: Find | Store) -> Response | None:
+    async def _ask(self, contact: Contact, request: FindRequest | StoreRequest) -> Response | None:
         cookie = self._remote_cookies.get(contact.address, b"")
         response = await self._request(msgspec.structs.replace(request, cookie=cookie), contact.address)
         return response if response is not None and response.sender == contact.node_id else None
@@ -205,7 +215,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
         """Send records to a node without waiting for responses."""
         cookie = self._remote_cookies.get(contact.address, b"")
         for record in records:
-            request = Store(self._tag(), self._sender(), encode_record(record), cookie=cookie, prove=False)
+            request = StoreRequest(self._tag(), self._sender(), encode_record(record), cookie=cookie, prove=False)
             self._send_request(request, contact.address, is_repeat=False)
 
     # asyncio callbacks
@@ -324,7 +334,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
         if not self._limit.allow(subnet, now):
             raise InvalidDatagramError("subnet rate limit exceeded")
         if not isinstance(request, Ping) and not self._cookies.verify(request.cookie, *address, now):
-            if isinstance(request, Find) or request.nodes:
+            if isinstance(request, FindRequest) or request.nodes:
                 self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
                 return
             subnet = _UNPROVEN
@@ -332,13 +342,13 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self._send(messages.sign(self._identity, response) if request.prove else response, address)
         if request.sender != messages.CLIENT_ID:
             self._verify_requester(request.sender, address)
-        elif isinstance(request, Find) and self.table.at(address):
+        elif isinstance(request, FindRequest) and self.table.at(address):
             # The node has found that it is behind NAT, where it answers only those it has asked. Listing it would
             # stall the lookups of all others. The cookie shows that the request is not forged.
             self.table.remove(address)
 
     def _respond(self, request: Request, subnet: str) -> Response:
-        if isinstance(request, Store):
+        if isinstance(request, StoreRequest):
             try:
                 record = decode_record(request.record)
                 stored = self._storage.put(record.location, record, self._clock(), subnet)
@@ -346,7 +356,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
                 return Response(request.tag, self.node_id, stored=stored, nodes=nodes)
             except InvalidDhtRecordError as error:
                 log.debug("rejecting record: %s", error)
-        if isinstance(request, Find):
+        if isinstance(request, FindRequest):
             records, more = self._page(request) if request.records else ([], False)
             self._limit.charge(subnet, sum(map(len, records)))  # anybody can store large ones, and ask for them
             return Response(request.tag, self.node_id, nodes=self._near(request.target), records=records, more=more)
@@ -355,7 +365,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
     def _near(self, target: bytes) -> list[Contact]:
         return self.table.responsive(self.table.near(target))
 
-    def _page(self, request: Find) -> tuple[list[bytes], bool]:
+    def _page(self, request: FindRequest) -> tuple[list[bytes], bool]:
         """Return the records that fit in one datagram, ordered by publisher, and whether more remain."""
         page: list[bytes] = []
         size = 0

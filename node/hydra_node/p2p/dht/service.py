@@ -477,7 +477,7 @@ class Dht:
                 await self.wait_first_attempt()
         return await self._find(key, is_thorough=False)
 
-    async def find_rival(self, key: str) -> Record | None:
+    async def find_conflicting(self, key: str) -> Record | None:
         """Return a record that another node has signed with this node's key, if it replaces this node's own.
 
         Whatever this node publishes afterward replaces that record in turn.
@@ -517,7 +517,7 @@ class Dht:
         async with contextlib.AsyncExitStack() as stack:
             try:
                 if self._protocol.send_over_tcp is None:
-                    await stack.enter_async_context(udp.listening(self._protocol, host, port))
+                    await stack.enter_async_context(udp.listen(self._protocol, host, port))
             except OSError as error:
                 raise PortUnavailableError.from_os_error(error, "UDP", host, port) from error
             stack.callback(self.save)

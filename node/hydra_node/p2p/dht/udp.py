@@ -16,12 +16,12 @@ _ERROR_PAUSE_SECONDS = 0.001
 
 
 @contextlib.asynccontextmanager
-async def listening(protocol: asyncio.DatagramProtocol, host: str, port: int) -> AsyncIterator[None]:
+async def listen(protocol: asyncio.DatagramProtocol, host: str, port: int) -> AsyncIterator[None]:
     """Connect `protocol` to a UDP port within the context. Raises OSError if the port cannot be bound."""
     loop = asyncio.get_running_loop()
     async with contextlib.AsyncExitStack() as stack:
         if sys.platform == "win32" and isinstance(loop, asyncio.ProactorEventLoop):
-            await stack.enter_async_context(_listening_on_windows(protocol, host, port))
+            await stack.enter_async_context(_listen_on_windows(protocol, host, port))
         else:
             transport, _ = await loop.create_datagram_endpoint(lambda: protocol, local_addr=(host, port))
             stack.callback(transport.close)
@@ -29,7 +29,7 @@ async def listening(protocol: asyncio.DatagramProtocol, host: str, port: int) ->
 
 
 @contextlib.asynccontextmanager
-async def _listening_on_windows(protocol: asyncio.DatagramProtocol, host: str, port: int) -> AsyncIterator[None]:
+async def _listen_on_windows(protocol: asyncio.DatagramProtocol, host: str, port: int) -> AsyncIterator[None]:
     with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as sock:
         if is_dualstack(host):  # the default on Linux and macOS
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)

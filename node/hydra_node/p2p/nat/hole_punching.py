@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from hydra_node.p2p.address import ANY_IPV4, Endpoint, PeerAddress, is_public
 from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.transport import tcp
-from hydra_node.p2p.transport.probe import probing
+from hydra_node.p2p.transport.probe import open_probe
 
 PUNCH_SECONDS = 5.0
 """How long hole punching lasts: long enough for the operating system to repeat a lost SYN twice."""
@@ -51,7 +51,7 @@ async def ipv4_hole(observer: PeerAddress) -> AsyncIterator[Hole]:
     with tcp.shared_socket(Endpoint(ANY_IPV4, 0)) as reserved:
         local = Endpoint(*reserved.getsockname())
         # The connection stays open, because a router may forget a mapping that nothing uses.
-        async with probing(observer.endpoint, observer.peer_id, source=local) as seen:
+        async with open_probe(observer.endpoint, observer.peer_id, source=local) as seen:
             yield Hole(local, seen.observed)
 
 

@@ -20,7 +20,7 @@ from typing import Annotated
 import msgspec
 
 from hydra_node.p2p.address import Endpoint, PeerAddress, is_public, is_routable
-from hydra_node.p2p.errors import PeerBusyError, PeerError, PeerUnreachableError, UnexpectedFrameError, reason
+from hydra_node.p2p.errors import PeerBusyError, PeerError, PeerUnreachableError, UnexpectedFrameError, describe_error
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.nat.hole_punching import Hole, ipv4_hole, ipv6_hole
 from hydra_node.p2p.nat.reachability import MAX_OBSERVERS, Reachability
@@ -41,7 +41,7 @@ MAX_FOLLOWED = 32
 _HOME_PREFIX_BITS = {4: 32, 6: 64}
 
 
-class Listening(msgspec.Struct, frozen=True, array_like=True):
+class DialableEndpoints(msgspec.Struct, frozen=True, array_like=True):
     """The endpoints at which others have dialed the sender."""
 
     endpoints: Annotated[list[Endpoint], msgspec.Meta(max_length=MAX_OBSERVERS)]
@@ -93,7 +93,7 @@ class Upgrader:
                     await attempt(connection)
                     return
                 except (PeerError, OSError) as error:
-                    failures.append(f"{name}: {reason(error)}")
+                    failures.append(f"{name}: {describe_error(error)}")
             log.log(level, "traffic with peer %s stays on a relay (%s)", connection.peer_id, "; ".join(failures))
             level = logging.DEBUG
             await asyncio.sleep(delay)
@@ -102,7 +102,7 @@ class Upgrader:
     async def _reverse(self, connection: Connection) -> None:
         response = await connection.request(REVERSE_PROTOCOL, self._listening(), REQUEST_SECONDS)
         if connection.relay is not None:
-            await self._dial(connection, decode_body(Listening, response.body))
+            await self._dial(connection, decode_body(DialableEndpoints, response.body))
 
     async def _punch(self, connection: Connection, *, ipv6: bool) -> None:
         async with self._hole(connection, ipv6=ipv6) as hole:
@@ -126,12 +126,12 @@ class Upgrader:
 
     async def serve_reverse(self, sender: PeerId, message: Message) -> Message:
         """Dial the leader's endpoints, and answer with this node's. The leader is not told why a dial failed."""
-        listening = decode_body(Listening, message.body)
+        listening = decode_body(DialableEndpoints, message.body)
         with self._following(sender) as connection:
             try:
                 await self._dial(connection, listening)
             except (PeerError, OSError) as error:
-                log.debug("cannot dial peer %s back: %s", sender, reason(error))
+                log.debug("cannot dial peer %s back: %s", sender, describe_error(error))
         return self._listening()
 
     async def serve_punch(self, sender: PeerId, message: Message) -> Message:
@@ -144,7 +144,7 @@ class Upgrader:
                 self._check_target(connection, remote, hole.external)
                 round_trip = await connection.round_trip(REQUEST_SECONDS)
             except OSError as error:
-                raise PeerUnreachableError(reason(error)) from error
+                raise PeerUnreachableError(describe_error(error)) from error
             self._tasks.start(self._follow_punch(hole, remote, round_trip / 2, stack.pop_all()))
         return Message(msgspec.msgpack.encode(hole.external))
 
@@ -175,9 +175,9 @@ class Upgrader:
     # Both
 
     def _listening(self) -> Message:
-        return Message(msgspec.msgpack.encode(Listening(self._reachability.confirmed)))
+        return Message(msgspec.msgpack.encode(DialableEndpoints(self._reachability.confirmed)))
 
-    async def _dial(self, connection: Connection, listening: Listening) -> None:
+    async def _dial(self, connection: Connection, listening: DialableEndpoints) -> None:
         for endpoint in listening.endpoints:
             self._check_target(connection, endpoint)
         addresses = [PeerAddress(host, port, connection.peer_id) for host, port in listening.endpoints]

@@ -133,7 +133,7 @@ class PeerNode:
         """
         node = cls(identity, bootstrap, state_dir, options or PeerOptions())
         node.handle(relay.HOP_PROTOCOL, node.relay.serve)
-        node.handle(relay.STOP_PROTOCOL, node.transport.tunnels.on_message)
+        node.handle(relay.STOP_PROTOCOL, node.transport.circuits.on_message)
 
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(node._peerstore.save)
@@ -277,9 +277,9 @@ class PeerNode:
             log.debug("%s", error)
             return None
 
-    async def rival_addresses(self) -> list[PeerAddress]:
+    async def conflicting_addresses(self) -> list[PeerAddress]:
         """Return the addresses that another node with this node's key has published in place of this node's."""
-        rival = await self.dht.find_rival(PEER_PREFIX + self.peer_id)
+        rival = await self.dht.find_conflicting(PEER_PREFIX + self.peer_id)
         return self._addresses_in([rival], self.peer_id) if rival else []
 
     async def publish_addresses(self) -> None:

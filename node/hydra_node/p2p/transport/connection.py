@@ -21,7 +21,7 @@ from hydra_node.p2p.errors import (
     TooManyStreamsError,
     UnexpectedFrameError,
     UnknownProtocolError,
-    public_name,
+    redact_protocol,
 )
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
@@ -114,10 +114,10 @@ class Connection:
             response = await self._responses[stream]
         if response is None:
             raise self._lost()
-        if response.head.type is MessageType.FAILURE:
-            name, text = frames.decode_body(tuple[str, str], response.head.body)
+        if response.header.type is MessageType.FAILURE:
+            name, text = frames.decode_body(tuple[str, str], response.header.body)
             raise RemoteError(self.peer_id, protocol, name[:64], text[:MAX_ERROR_TEXT])
-        return Message(response.head.body, response.payload)
+        return Message(response.header.body, response.payload)
 
     async def send(self, protocol: str, message: Message, timeout: float) -> None:
         """Send a one-way message and return once TLS has buffered it. Raises like `PeerNode.send`."""
@@ -182,7 +182,7 @@ class Connection:
                     self._write(frames.encode_control(FrameKind.RESET, stream))
                     raise
         except TimeoutError as error:
-            what = f"{public_name(protocol)} request to peer {self.peer_id} timed out"
+            what = f"{redact_protocol(protocol)} request to peer {self.peer_id} timed out"
             raise RequestTimeoutError(what, expected=f"completion within {timeout:.2g} s") from error
         finally:
             self._responses.pop(stream, None)
@@ -194,19 +194,19 @@ class Connection:
         payload = memoryview(message.payload).cast("B")
         if len(payload) > LIMITS.payload:
             raise FrameTooLargeError(f"payload too large: {len(payload)} bytes", expected=f"at most {LIMITS.payload}")
-        head = frames.encode_head(stream, MessageHeader(kind, protocol, reply_to, message.body, len(payload)))
+        header = frames.encode_header(stream, MessageHeader(kind, protocol, reply_to, message.body, len(payload)))
         admission = self._large_payloads if len(payload) > CHUNK else contextlib.nullcontext()
-        self._held += len(head) + len(payload)
+        self._held += len(header) + len(payload)
         try:
             async with admission:
-                await self._write_chunk(stream, payload[:CHUNK], head)
+                await self._write_chunk(stream, payload[:CHUNK], header)
                 for start in range(CHUNK, len(payload), CHUNK):
                     await asyncio.sleep(0)  # on a fast link, writing alone never yields to other tasks
                     await self._write_chunk(stream, payload[start : start + CHUNK])
         finally:
-            self._held -= len(head) + len(payload)
+            self._held -= len(header) + len(payload)
 
-    async def _write_chunk(self, stream: int, chunk: memoryview, head: bytes = b"") -> None:
+    async def _write_chunk(self, stream: int, chunk: memoryview, header: bytes = b"") -> None:
         async with self._write_turn:
             try:
                 await self._tls.writer.drain()
@@ -215,7 +215,7 @@ class Connection:
             if self.closing:
                 raise self._lost()
             prefix = frames.data_prefix(stream, len(chunk)) if chunk else b""
-            self._write(head + prefix + chunk)
+            self._write(header + prefix + chunk)
 
     def _write(self, data: bytes) -> None:
         if not self.closing:
@@ -256,10 +256,10 @@ class Connection:
                 if not self._has_answered_ping:
                     self._write(frames.encode_control(FrameKind.PONG))
                 self._has_answered_ping = True
-            case MessageReceived(head=MessageHeader(type=MessageType.REQUEST | MessageType.ONE_WAY)):
+            case MessageReceived(header=MessageHeader(type=MessageType.REQUEST | MessageType.ONE_WAY)):
                 self._start_handler(event)
             case MessageReceived():
-                response = self._responses.get(event.head.reply_to)
+                response = self._responses.get(event.header.reply_to)
                 if response is not None and not response.done():
                     response.set_result(event)
             case frames.Control(kind=FrameKind.RESET) if event.stream in self._handling:
@@ -287,13 +287,13 @@ class Connection:
         if request.stream in self._handling:
             raise UnexpectedFrameError(f"duplicate request on stream {request.stream}")
         # Per protocol, or circuits that a third party has opened could block the other requests of this peer.
-        protocol = request.head.protocol if request.head.protocol in self._handlers else ""
+        protocol = request.header.protocol if request.header.protocol in self._handlers else ""
         if self._active[protocol] >= MAX_HANDLERS:
-            if request.head.type is MessageType.ONE_WAY:
+            if request.header.type is MessageType.ONE_WAY:
                 raise TooManyStreamsError("too many concurrent one-way messages")
             self._refuse(request, PeerBusyError("too many concurrent requests", remedy="retry later"))
             return
-        size = len(request.head.body) + len(request.payload)
+        size = len(request.header.body) + len(request.payload)
 
         def finished(_: object) -> None:
             del self._handling[request.stream]
@@ -306,23 +306,25 @@ class Connection:
         self._handling[request.stream].add_done_callback(finished)
 
     async def _handle(self, request: MessageReceived) -> None:
-        protocol = request.head.protocol
+        protocol = request.header.protocol
         try:
             if protocol not in self._handlers:
-                raise UnknownProtocolError(f"no handler for {public_name(protocol)!r}")
-            response = await self._handlers[protocol](self.peer_id, Message(request.head.body, request.payload))
-            if request.head.type is MessageType.REQUEST:
+                raise UnknownProtocolError(f"no handler for {redact_protocol(protocol)!r}")
+            response = await self._handlers[protocol](self.peer_id, Message(request.header.body, request.payload))
+            if request.header.type is MessageType.REQUEST:
                 async with self._new_stream(protocol, None) as stream:
                     await self._write_message(stream, MessageType.RESPONSE, "", response or Message(), request.stream)
         except HydraError as error:
             self._refuse(request, error)
         except Exception as error:  # a bug in a handler must not stop the node
-            log.exception("the handler of %s failed", public_name(protocol))
+            log.exception("the handler of %s failed", redact_protocol(protocol))
             self._refuse(request, error)
 
     def _refuse(self, request: MessageReceived, error: Exception) -> None:
-        if request.head.type is MessageType.REQUEST:
+        if request.header.type is MessageType.REQUEST:
             body = msgspec.msgpack.encode((type(error).__name__, str(error)[:MAX_ERROR_TEXT]))
             self._write(
-                frames.encode_head(next(self._streams), MessageHeader(MessageType.FAILURE, "", request.stream, body, 0))
+                frames.encode_header(
+                    next(self._streams), MessageHeader(MessageType.FAILURE, "", request.stream, body, 0)
+                )
             )

@@ -85,7 +85,7 @@ class MessageReceived:
     """A fully reassembled message."""
 
     stream: int
-    head: MessageHeader
+    header: MessageHeader
     payload: bytearray
 
 
@@ -108,9 +108,9 @@ def decode_body(kind: type[T], data: Buffer) -> T:
         raise MalformedFrameError(f"malformed {kind.__name__}: {error}") from error
 
 
-def encode_head(stream: int, head: MessageHeader) -> bytes:
+def encode_header(stream: int, header: MessageHeader) -> bytes:
     """Encode a HEAD frame. Raises FrameTooLargeError if the body does not fit."""
-    content = msgspec.msgpack.encode(head)
+    content = msgspec.msgpack.encode(header)
     if len(content) > MAX_HEADER:
         raise FrameTooLargeError(
             f"message header too large: {len(content)} bytes",
@@ -141,7 +141,7 @@ class FrameReader:
     @property
     def buffered(self) -> int:
         """The bytes held for incomplete messages."""
-        return len(self._unparsed) + sum(len(each.head.body) + len(each.payload) for each in self._open.values())
+        return len(self._unparsed) + sum(len(each.header.body) + len(each.payload) for each in self._open.values())
 
     def feed(self, data: bytes) -> Iterator[Event]:
         """Consume received bytes and yield the events that they complete. Raises FrameError."""
@@ -177,17 +177,17 @@ class FrameReader:
             raise UnexpectedFrameError(f"stream {stream} does not expect {length} more bytes")
         return kind, length, stream
 
-    def _begin(self, stream: int, head: MessageHeader) -> None:
-        size = head.payload_size
+    def _begin(self, stream: int, header: MessageHeader) -> None:
+        size = header.payload_size
         if size > self._limits.payload:
             raise FrameTooLargeError(f"payload too large: {size} bytes", expected=f"at most {self._limits.payload}")
         if stream in self._open:
             raise UnexpectedFrameError(f"stream {stream} is already open")
-        announced = size + sum(message.head.payload_size for message in self._open.values())
+        announced = size + sum(message.header.payload_size for message in self._open.values())
         if len(self._open) >= self._limits.open_streams or announced > self._limits.open_bytes:
             raise TooManyStreamsError("too many open streams or buffered bytes")
-        self._open[stream] = MessageReceived(stream, head, bytearray())
+        self._open[stream] = MessageReceived(stream, header, bytearray())
 
     def _remaining(self, stream: int) -> int:
         message = self._open.get(stream)
-        return 0 if message is None else message.head.payload_size - len(message.payload)
+        return 0 if message is None else message.header.payload_size - len(message.payload)

@@ -27,7 +27,7 @@ from hydra_node.p2p.errors import (
     PeerBusyError,
     PeerError,
     PeerUnreachableError,
-    reason,
+    describe_error,
 )
 from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, Identity, PeerId, public_key_of
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
@@ -42,7 +42,7 @@ from hydra_node.p2p.transport.handshake import (
 )
 from hydra_node.p2p.transport.peerstore import PeerStore
 from hydra_node.p2p.transport.rate_limit import RateLimit, subnet_of, subnet_to_evict
-from hydra_node.p2p.transport.relay import Tunnels
+from hydra_node.p2p.transport.relay import Circuits
 from hydra_node.system import release
 
 log = logging.getLogger(__name__)
@@ -96,7 +96,7 @@ class Transport:
         self.on_relayed: Callable[[Connection], Coroutine[Any, Any, None]] | None = None
         self.handlers: dict[str, Handler] = {}
         self.listener = tcp.Listener(self._authenticate_client)
-        self.tunnels = Tunnels(self.connection, self._tasks, self.accept, self.charge_handshake)
+        self.circuits = Circuits(self.connection, self._tasks, self.accept, self.charge_handshake)
 
     def share_port(self, protocol: str, authenticate: Callable[[TlsStream], Awaitable[None]]) -> None:
         """Pass the clients that choose `protocol` with ALPN to `authenticate`, so that one open port serves both.
@@ -320,7 +320,7 @@ class Transport:
         del self._connections[peer_id]
         if self.admission is not None:
             self.admission.disconnected(peer_id)
-        self.tunnels.disconnected(peer_id)
+        self.circuits.disconnected(peer_id)
         for callback in list(self._disconnect_callbacks):
             try:
                 callback(peer_id)
@@ -340,7 +340,7 @@ class Transport:
         except DuplicateConnectionError:
             await self.wait_connected(peer_id, tcp.HANDSHAKE_SECONDS)  # the peer's own dial has won
         except (PeerError, OSError) as failure:
-            cause = reason(failure)
+            cause = describe_error(failure)
         finally:
             self._committed.discard(peer_id)
         found = self.connection(peer_id)
@@ -388,7 +388,7 @@ class Transport:
                         return address, dial.result()
                     except (PeerError, OSError) as failure:
                         way = "through " if address.relay else ""
-                        failures.append(f"{way}{address.endpoint}: {reason(failure)}")
+                        failures.append(f"{way}{address.endpoint}: {describe_error(failure)}")
         finally:
             for dial in dials:
                 if dial.done() and not dial.cancelled() and dial.exception() is None:
@@ -408,7 +408,7 @@ class Transport:
                 # The peer may know its relay by an IP version that this node lacks.
                 named = PeerAddress(address.host, address.port, address.relay)
                 await self.connect(address.relay, [named, *self.direct_addresses(address.relay)])
-                sock = await self.tunnels.open(address.relay, address.peer_id)
+                sock = await self.circuits.open(address.relay, address.peer_id)
             return await TlsStream.connect(sock, address.peer_id, address.relay)
 
     async def _open_proxy(self, peer_id: PeerId) -> socket.socket:

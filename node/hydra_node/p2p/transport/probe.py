@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from hydra_node.p2p.address import Endpoint, is_unicast_ip
-from hydra_node.p2p.errors import PeerError, PeerUnreachableError, reason
+from hydra_node.p2p.errors import PeerError, PeerUnreachableError, describe_error
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport import handshake, tcp
 from hydra_node.p2p.transport.handshake import TlsStream
@@ -29,12 +29,12 @@ class Probe:
 
 async def probe(endpoint: Endpoint, expected: PeerId) -> Probe:
     """Visit the peer `expected`. Raises PeerUnreachableError, which names the cause."""
-    async with probing(endpoint, expected) as result:
+    async with open_probe(endpoint, expected) as result:
         return result
 
 
 @contextlib.asynccontextmanager
-async def probing(endpoint: Endpoint, expected: PeerId, source: Endpoint | None = None) -> AsyncIterator[Probe]:
+async def open_probe(endpoint: Endpoint, expected: PeerId, source: Endpoint | None = None) -> AsyncIterator[Probe]:
     """Like `probe`, but call from the port `source`, and stay connected within the context."""
     with contextlib.ExitStack() as stack:
         try:
@@ -60,4 +60,4 @@ def _explain(error: PeerError | OSError) -> str:
         case ssl.SSLError():
             return "the service there is not a Hydra peer"
         case _:
-            return reason(error)
+            return describe_error(error)

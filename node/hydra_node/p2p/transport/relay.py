@@ -34,11 +34,11 @@ MAX_CHUNK = 256 * 1024
 CHUNK_TIMEOUT = 30.0
 """Round-trip timeout of one chunk, in seconds."""
 CHUNK = 64 * 1024
-WINDOW = 8
+MAX_IN_FLIGHT = 8
 """Maximum chunks in flight per direction."""
-MAX_TUNNELS = 256
+MAX_CIRCUITS = 256
 """The most circuits in each direction. Dialed ones count separately, so that an inbound flood cannot close them."""
-MAX_TUNNELS_PER_PEER = 4
+MAX_CIRCUITS_PER_PEER = 4
 """A peer needs one circuit through a relay, and a few more while it races the relay's addresses."""
 REPORT_SECONDS = 10.0
 
@@ -138,7 +138,7 @@ class _Endpoint:
 
     async def on_message(self, number: int, chunk: Buffer) -> None:
         """Accept a chunk and wait for the socket to drain. An empty chunk signals EOF."""
-        if not self._next <= number < self._next + 2 * WINDOW or number in self._reorder_buffer:
+        if not self._next <= number < self._next + 2 * MAX_IN_FLIGHT or number in self._reorder_buffer:
             raise UnexpectedFrameError(f"unexpected relay chunk {number}", expected=f"chunk {self._next}")
         self._reorder_buffer[number] = chunk
         writer = await asyncio.shield(self._writer)
@@ -153,7 +153,7 @@ class _Endpoint:
                 await writer.drain()
 
     async def _send_all(self, reader: asyncio.StreamReader) -> None:
-        window = asyncio.Semaphore(WINDOW)
+        window = asyncio.Semaphore(MAX_IN_FLIGHT)
         async with asyncio.TaskGroup() as sending:
             for number in itertools.count(1):
                 await window.acquire()
@@ -170,7 +170,7 @@ class _Endpoint:
         window.release()
 
 
-class Tunnels:
+class Circuits:
     """All relayed connections that terminate at this node.
 
     `connection` returns the open connection to a relay, if any. `accept(socket, relay)` receives each inbound circuit.
@@ -237,10 +237,10 @@ class Tunnels:
     def _begin(self, circuit: Circuit, pool: list[Circuit]) -> socket.socket:
         """Start an endpoint and return the socket for its TLS side."""
         same_peer = [each for each in pool if each[:2] == circuit[:2]]
-        if len(same_peer) >= MAX_TUNNELS_PER_PEER:  # or one peer could displace the circuits of all others
+        if len(same_peer) >= MAX_CIRCUITS_PER_PEER:  # or one peer could displace the circuits of all others
             pool.remove(same_peer[0])
             self._running[same_peer[0]].cancel()
-        elif len(pool) >= MAX_TUNNELS:
+        elif len(pool) >= MAX_CIRCUITS:
             # A relay hides who is calling. If newcomers were refused, one stranger could keep every place for good.
             self._running[pool.pop(0)].cancel()
         near, far = socket.socketpair()

@@ -48,7 +48,7 @@ from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.contributor.admission import Admission, find_admission
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.escrow import wait_for_committee
-from hydra_node.session.operation import if_interrupted
+from hydra_node.session.operation import report_if_canceled
 from hydra_node.system.terminal import pluralize
 
 log = logging.getLogger(__name__)
@@ -339,7 +339,7 @@ class Submitter:
         text = f"keep this running until validators hold the data; if it stops, {again}"
         self._report(Notice(text, Topic.REVEAL_DUE, submission=submission, details={"reveal_until_at": deadline}))
         text = f"to reveal submission {submission}, {again}"
-        with if_interrupted(self._report, Notice(text, Topic.INTERRUPTED, submission=submission)):
+        with report_if_canceled(self._report, Notice(text, Topic.INTERRUPTED, submission=submission)):
             submission = await self._wait_for_finality(opening, deadline)
             await self._require_revealable(submission)
             await asyncio.to_thread(self._send_reveal, submission, opening)
@@ -388,7 +388,7 @@ class Submitter:
             text = "the validators hold the data, so you may go offline; collect what you are owed later with: "
             self._report(Notice(text + self._client.command("claim"), Topic.REPLICATED, submission=submission))
 
-        with if_interrupted(self._report, Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission)):
+        with report_if_canceled(self._report, Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission)):
             await race(until_held(), self._until_result(submission), repair_content(self._host, self._served))
 
     async def _until_result(self, submission: int) -> Job:

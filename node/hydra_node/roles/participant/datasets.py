@@ -19,7 +19,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.events import Busy, Listener, Notice, Topic
-from hydra_node.ipfs.disk import atomic_create
+from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.participant.withdrawals import CurrentDataset, apply_withdrawals

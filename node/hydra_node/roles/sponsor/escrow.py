@@ -16,14 +16,14 @@ from hydra_node.protocol.terms import validator_stake
 from hydra_node.roles.participant.account import job_name
 from hydra_node.roles.participant.escrow import wait_for_committee
 from hydra_node.session.node import WalletNode
-from hydra_node.session.operation import if_interrupted
+from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
 
 
 def hint_at_resuming(client: ChainClient, number: int, report: Listener) -> AbstractContextManager[None]:
     """Return a context manager that, if its block is interrupted, tells the user how to resume job `number`."""
     command = client.command(f"job wait {number}")
-    return if_interrupted(report, Notice(f"resume with: {command}", Topic.INTERRUPTED, job=number))
+    return report_if_canceled(report, Notice(f"resume with: {command}", Topic.INTERRUPTED, job=number))
 
 
 async def serve_inputs(session: Session, number: int, report: Listener, *, wait: bool) -> None:

@@ -29,7 +29,7 @@ from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.events import Listener, Notice, Topic
-from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -47,7 +47,7 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.spreading import FULL_JOB_PATIENCE, SeatSearch
 from hydra_node.runner import disk
 from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
-from hydra_node.session.recovery import Recovery, cause_of, is_disk_full
+from hydra_node.session.recovery import Recovery, is_disk_full, transient_cause
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
 
@@ -228,7 +228,7 @@ class JobFinder:
                 chosen = None if reason else await race(self._first_suitable(), self._until_paused())
             except HydraError as error:
                 # A follower's earlier jobs still need this process.
-                if not self.options.follow or cause_of(error):
+                if not self.options.follow or transient_cause(error):
                     await recovery.wait(recovery.note(error))
                 else:
                     self.report(Notice(f"chain unavailable: {error}", Topic.CHAIN_UNAVAILABLE))
@@ -278,7 +278,9 @@ class JobFinder:
                     self.retry_at[job_id] = math.inf
                 # A sponsor that is offline may return at any moment, and so may space on the disk.
                 may_pass = (
-                    isinstance(error, StorageError) or cause_of(error) or is_disk_full(self.options.folder.parent)
+                    isinstance(error, StorageError)
+                    or transient_cause(error)
+                    or is_disk_full(self.options.folder.parent)
                 )
                 self.defer(job_id, 0.0 if may_pass else time.monotonic() - started)
                 self.report(Notice(f"skipping job {job_id}: {error}", Topic.PASSED_OVER, job=job_id))

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.p2p.bulk.stream import KEY_SIZE, SEGMENT, DecryptingReader, EncryptingWriter, fill
+from hydra_node.p2p.bulk.stream import KEY_SIZE, SEGMENT, DecryptingReader, EncryptingWriter, read_exactly
 from hydra_node.p2p.errors import MalformedFrameError, PeerDisconnectedError
 
 KEY = bytes(range(KEY_SIZE))
@@ -43,7 +43,7 @@ def written(*texts: bytes) -> Wire:
 
 def read(reader: DecryptingReader, size: int) -> bytes:
     place = bytearray(size)
-    fill(reader, memoryview(place))
+    read_exactly(reader, memoryview(place))
     return bytes(place)
 
 

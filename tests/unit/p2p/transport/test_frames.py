@@ -29,7 +29,7 @@ from hydra_node.p2p.transport.frames import (
     MessageType,
     data_prefix,
     encode_control,
-    encode_head,
+    encode_header,
 )
 
 SMALL = InboundLimits(header=1024, payload=4096, open_streams=4, open_bytes=8192)
@@ -48,7 +48,7 @@ def wire(messages: Iterable[tuple[int, bytes, bytes]]) -> bytes:
     """Encode (stream, body, payload) messages, one after another."""
     out = b""
     for stream, body, payload in messages:
-        out += encode_head(stream, head(len(payload), body=body))
+        out += encode_header(stream, head(len(payload), body=body))
         if payload:
             out += data_prefix(stream, len(payload)) + payload
     return out
@@ -61,7 +61,7 @@ def wire(messages: Iterable[tuple[int, bytes, bytes]]) -> bytes:
 def test_round_trip_with_any_fragmentation(bodies: list[tuple[bytes, bytes]], step: int) -> None:
     messages = [(stream, body, payload) for stream, (body, payload) in enumerate(bodies)]
     events = feed(FrameReader(SMALL), wire(messages), step)
-    got = [(e.stream, e.head.body, bytes(e.payload)) for e in events if isinstance(e, MessageReceived)]
+    got = [(e.stream, e.header.body, bytes(e.payload)) for e in events if isinstance(e, MessageReceived)]
     assert got == messages
 
 
@@ -124,14 +124,14 @@ def test_a_flipped_byte_never_crashes(data: st.DataObject) -> None:
         (PREFIX.pack(VERSION, FrameKind.HEAD, 0, SMALL.header + 1, 0), FrameTooLargeError),
         (PREFIX.pack(VERSION, FrameKind.HEAD, 0, 3, 0) + b"\xc1\xc1\xc1", MalformedFrameError),
         (PREFIX.pack(VERSION, FrameKind.HEAD, 0, 1000, 0) + b"\x91" * 1000, MalformedFrameError),
-        (encode_head(1, head(SMALL.payload + 1)), FrameTooLargeError),
-        (encode_head(1, head(5)) + encode_head(1, head(5)), UnexpectedFrameError),
-        (encode_head(1, head(5)) + data_prefix(1, 6) + b"123456", UnexpectedFrameError),
-        (encode_head(1, head(5)) + data_prefix(1, 0), UnexpectedFrameError),
+        (encode_header(1, head(SMALL.payload + 1)), FrameTooLargeError),
+        (encode_header(1, head(5)) + encode_header(1, head(5)), UnexpectedFrameError),
+        (encode_header(1, head(5)) + data_prefix(1, 6) + b"123456", UnexpectedFrameError),
+        (encode_header(1, head(5)) + data_prefix(1, 0), UnexpectedFrameError),
         (data_prefix(1, 5), UnexpectedFrameError),
-        (encode_head(1, head(5)) + data_prefix(1, MAX_DATA + 1), FrameTooLargeError),
-        (b"".join(encode_head(s, head(4096)) for s in range(3)), TooManyStreamsError),
-        (b"".join(encode_head(s, head(1)) for s in range(5)), TooManyStreamsError),
+        (encode_header(1, head(5)) + data_prefix(1, MAX_DATA + 1), FrameTooLargeError),
+        (b"".join(encode_header(s, head(4096)) for s in range(3)), TooManyStreamsError),
+        (b"".join(encode_header(s, head(1)) for s in range(5)), TooManyStreamsError),
     ],
 )
 def test_each_violation_raises_its_specific_error(data: bytes, error: type[FrameError]) -> None:
@@ -143,18 +143,18 @@ def test_reset_frees_partial_message() -> None:
     reader = FrameReader(SMALL)
     for _ in range(20):
         events = feed(
-            reader, encode_head(1, head(4096)) + data_prefix(1, 10) + bytes(10) + encode_control(FrameKind.RESET, 1)
+            reader, encode_header(1, head(4096)) + data_prefix(1, 10) + bytes(10) + encode_control(FrameKind.RESET, 1)
         )
         assert events == [Control(FrameKind.RESET, 1)]
 
 
 def test_oversized_body_is_rejected_before_sending() -> None:
     with pytest.raises(FrameTooLargeError, match="payload"):
-        encode_head(1, head(body=bytes(64 * 1024)))
+        encode_header(1, head(body=bytes(64 * 1024)))
 
 
 def test_memory_follows_the_bytes_that_have_arrived() -> None:
     reader = FrameReader(InboundLimits())
-    feed(reader, b"".join(encode_head(stream, head(InboundLimits().payload)) for stream in range(4)))
+    feed(reader, b"".join(encode_header(stream, head(InboundLimits().payload)) for stream in range(4)))
     feed(reader, data_prefix(1, 100) + bytes(100))
     assert reader.buffered <= 1000

@@ -19,7 +19,7 @@ from hydra_node.evaluation.curve import Metrics
 from hydra_node.evaluation.results import Assessment, Outcome
 from hydra_node.evaluation.validation_text import describe_examples, describe_results
 from hydra_node.events import Busy, Listener, ModelExported
-from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
+from hydra_node.ipfs.atomic_files import atomic_create, atomic_write, require_absent
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
 from hydra_node.models.exported.baseline_model import BaselineModel

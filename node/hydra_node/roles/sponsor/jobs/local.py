@@ -42,7 +42,7 @@ from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, choose_ste
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.local_training import run_stoppable, train_alone
 from hydra_node.session import config
-from hydra_node.session.operation import if_interrupted
+from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
@@ -81,7 +81,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             release_freed_memory()
             folder = session.config.home / "local" / _run_name(request, planned.spec)
             hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
-            with _locked(folder), if_interrupted(report, hint):
+            with _locked(folder), report_if_canceled(report, hint):
                 spec = _first_spec(folder, planned.spec)
                 plan_report.report_local_plan(request, planned._replace(spec=spec), report, threads)
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)

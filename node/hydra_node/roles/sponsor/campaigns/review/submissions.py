@@ -27,7 +27,7 @@ from hydra_node.datasets.campaign_manifest import (
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.disk import atomic_create
+from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewLedger

@@ -13,13 +13,13 @@ from hydra_node.chain.contracts.lifecycle import retained_until
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.rpc.greeting import NotAMemberError
 from hydra_node.chain.tx.outbox import TxState
-from hydra_node.daemon import background, folder_of
+from hydra_node.daemon import background, volunteer_folder
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Departure, Locked
 from hydra_node.roles.participant import locked_funds
 from hydra_node.roles.participant.locked_funds import JobRole
-from hydra_node.session.node import WalletNode, served_by
+from hydra_node.session.node import WalletNode, network_and_account
 from hydra_node.session.registry import Rank, processes, request_retirement
 from hydra_node.session.session import Session
 
@@ -94,7 +94,7 @@ def _require_one_network(session: Session, client: ChainClient) -> None:
     """Refuse to stop a process whose duties are on another network, of which `client` knows nothing."""
     node = WalletNode(session)
     for each in processes(node.folder).values():
-        if not each.serves.items() <= served_by(client).items():
+        if not each.serves.items() <= network_and_account(client).items():
             raise HydraError(
                 f"process {each.pid} uses {node.folder} for another network or wallet",
                 remedy=f"see: {node.status_command}",
@@ -114,7 +114,7 @@ def _stop_all_but_duties(session: Session, client: ChainClient) -> None:
     """Stop the trainer, and also the node and its start at login unless a job needs them. A validator is spared."""
     folder = WalletNode(session).folder
     is_enrolled = _is_enrolled(session, client)
-    with background.warning_if_lost(session):
+    with background.warn_if_daemon_lost(session):
         if is_enrolled:
             _stop_volunteer(session)
         background.stop(folder, lambda each: each.rank is Rank.EXCLUSIVE and not each.is_protected)
@@ -132,7 +132,7 @@ def _stop_volunteer(session: Session) -> None:
     home = session.config.home
     if enrollment := Enrollment.load(home):
         replace(enrollment, trains=False).save(home)  # first, so that not even a login after a crash trains
-    background.stop(folder_of(home))
+    background.stop(volunteer_folder(home))
 
 
 def _needs_node(client: ChainClient) -> bool:

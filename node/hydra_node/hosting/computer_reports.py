@@ -12,7 +12,7 @@ NEVER_SEEN = "not volunteering, or off since the host started"
 
 
 @dataclass
-class Attendance:
+class ComputerReports:
     """The latest report of each computer and tab, with the Unix time at which it arrived by the host's clock."""
 
     _reports: dict[tuple[str, bool], tuple[Computer, float]] = field(default_factory=dict)

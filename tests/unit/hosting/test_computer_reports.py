@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node import Computer, ComputerState
 from hydra_node.devnet import jsonrpc
-from hydra_node.hosting.attendance import Attendance
+from hydra_node.hosting.computer_reports import ComputerReports
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
 
 ANN = GroupMember(name="Ann", key=b"a", account="0xa", welcome_wei=0, invitation=1)
@@ -21,7 +21,7 @@ def ready(name: str = "", is_tab: bool = False, reason: str = "") -> Computer:
 
 
 def test_a_laptop_that_is_shut_is_away_within_a_minute_and_a_closed_tab_vanishes() -> None:
-    attendance = Attendance()
+    attendance = ComputerReports()
     attendance.note(ANN, ready(), now=1000)
     attendance.note(PAGE, ready(), now=1000)  # the page's own trainer
     attendance.note(PAGE, ready("Ann", is_tab=True), now=1000)
@@ -34,7 +34,7 @@ def test_a_laptop_that_is_shut_is_away_within_a_minute_and_a_closed_tab_vanishes
 
 
 def test_a_member_speaks_only_for_itself_and_in_one_printable_line() -> None:
-    attendance = Attendance()
+    attendance = ComputerReports()
     attendance.note(EVE, ready("Ann"), now=0)
     attendance.note(EVE, ready("Ann", is_tab=True, reason="a\n\x1b\u202eb"), now=0)
     ann, eve = attendance.computers(BOOK, now=0)
