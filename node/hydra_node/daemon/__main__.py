@@ -69,7 +69,7 @@ class EnrolledDaemon:
         while True:
             with contextlib.ExitStack() as running:
                 try:
-                    self._start(password, running).result()
+                    self._start(password, running).wait()
                 except CancelledError:  # by a request to stop the node
                     return
                 except DirectoryBusyError as error:  # the owner runs another trainer, whose report must stay
@@ -159,7 +159,7 @@ def main() -> None:
             else:
                 password = arguments.password_file and read_password(arguments.password_file)
                 session = _open_session(Config.load(home=home), _log_event, password)
-                background.serve(session, arguments.mode).result()
+                background.serve(session, arguments.mode).wait()
     except HydraError as error:
         _log.error("%s", error)
         sys.exit(str(error))  # the command that waits for the start quotes this

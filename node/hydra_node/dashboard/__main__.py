@@ -41,7 +41,7 @@ def main() -> None:
             while True:
                 _ensure_node(owner)
                 with contextlib.suppress(TimeoutError):
-                    return serving.result(NODE_CHECK_SECONDS)
+                    return serving.wait(NODE_CHECK_SECONDS)
     except HydraError as error:
         sys.exit(str(error))
 

@@ -59,7 +59,7 @@ def main() -> None:
             operator = treasury.wallet_of(folder).for_host(folder.identity().public_key)
             people = HostedPeople(book, partial(_find_code, folder.members_file), operator)
             members = forwarding.members_route(folder.identity().public_key, int(folder.forwarding_file.read_bytes()))
-            run_gateway(Client(on_event=_print), gateway_options(folder), people, [members]).result()
+            run_gateway(Client(on_event=_print), gateway_options(folder), people, [members]).wait()
     except HydraError as error:
         sys.exit(str(error))
 

@@ -60,10 +60,6 @@ class Operation(Generic[T]):
             TimeoutError: It still runs after `timeout` seconds, and goes on.
             concurrent.futures.CancelledError: It was canceled, here or by `hydra-node volunteer stop`.
         """
-        return self.result(timeout)
-
-    def result(self, timeout: float | None = None) -> T:
-        """Like `wait`, but an error names command-line flags instead of Python arguments."""
         with self._canceled_by_interrupt():
             self._until(lambda: self.is_done, timeout)
             self._join()

@@ -352,7 +352,7 @@ class Session:
 
     def run(self, work: Work[T]) -> T:
         """Do asynchronous work, and return its result."""
-        return self.start(work).result()
+        return self.start(work).wait()
 
 
 def _warn_unreported(sender: Sender) -> None:

@@ -70,6 +70,6 @@ def test_a_loop_in_a_thread_reports_its_count_to_the_listener_of_its_own_operati
     async def work(_report: Listener) -> list[str]:
         return await asyncio.to_thread(list, events.with_progress("ab", 2, "testing", "clips"))
 
-    assert Operation.start(work, told.append).result() == ["a", "b"]
+    assert Operation.start(work, told.append).wait() == ["a", "b"]
     events.report_stage("something else")
     assert told == [Busy("testing: 0 of 2 clips"), Busy("testing: 1 of 2 clips")]
