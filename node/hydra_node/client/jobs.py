@@ -63,10 +63,10 @@ class Job(EscrowHandle["Job"]):
         load_into(self._session, self.number, model)
 
     def verify(self, *, accuse: bool = False, threads: int | None = None, ray: str = "") -> bool:
-        """Replay the certified steps, and return whether they are true and lead to the model.
+        """Recompute the job's certified training steps, and return whether they are correct and lead to its model.
 
         This repeats all of the job's computation. A Ray cluster does so in parallel, between the checkpoints that this
-        machine has kept. Another call resumes it.
+        machine has kept. After an interruption, another call resumes.
 
         Args:
             accuse: Whether to accuse a false step on chain, for a bond. Only this needs a wallet.

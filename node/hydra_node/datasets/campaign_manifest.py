@@ -32,7 +32,8 @@ class ContentSource(Protocol):
     def cat(self, cid: Cid, max_bytes: int = ...) -> bytes:
         """Return the contents of the file with this CID, which may have at most `max_bytes`."""
 
-    def block(self, cid: Cid) -> bytes: ...
+    def block(self, cid: Cid) -> bytes:
+        """Return the bytes of the single IPFS block with this CID."""
 
 
 class CheckResult(StrEnum):
@@ -218,7 +219,12 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 def save(client: IpfsClient, manifest: Manifest) -> Cid:
-    """Store and recursively pin a manifest and return its CID. Raises MalformedManifestError or TooLargeError."""
+    """Store a campaign's manifest in IPFS, pin it together with the data that it links to, and return its CID.
+
+    Raises:
+        MalformedManifestError: A reader would reject the manifest.
+        TooLargeError: The manifest exceeds the size limit of a node.
+    """
     return client.put_large_node(manifest.to_node())
 
 

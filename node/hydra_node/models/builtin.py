@@ -225,7 +225,7 @@ def features_of(recipe: NetworkRecipe, rows: Sequence[Row]) -> NDArray[np.float3
 
 
 def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) -> list[str] | list[float]:
-    """Return the class name or the number that a network in eval mode predicts for each of `rows`."""
+    """Run a built-in `mlp` or `cnn` in eval mode on dataset `rows`, and return each predicted class name or number."""
     with torch.no_grad():
         forward = module.unscaled_outputs if isinstance(module, TableNetwork) else module
         outputs = forward(torch.from_numpy(features_of(recipe, rows)))

@@ -159,7 +159,7 @@ def store_samples(
 
 
 def count_trainable(module: nn.Module) -> int:
-    """Return the number of values in the parameters that require grad."""
+    """Return a module's number of trainable weights, counting every element of the parameters that require grad."""
     return sum(parameter.numel() for parameter in module.parameters() if parameter.requires_grad)
 
 

@@ -72,7 +72,9 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
 
 
 def check_leaks(cells: Mapping[str, Sequence[str]], labels: Sequence[str]) -> None:
-    """Raise InvalidDataError if an input gives the label away, as a code for the label or a list that includes it does.
+    """Raise InvalidDataError if an input column of a table reveals the label, which is known as target leakage.
+
+    Such a column may be a code for the label, or a list that includes it.
 
     Args:
         cells: The values of each input column in a sample of the rows.

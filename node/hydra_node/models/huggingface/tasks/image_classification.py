@@ -25,6 +25,7 @@ class ImageClassification(Preprocessor):
     """
 
     def prepare(self) -> list[Feed]:
+        """Load the image processor, measure how it resizes and normalizes photos, and describe a sample's fields."""
         [self._input] = self._select(("image",))
         load = transformers.AutoImageProcessor.from_pretrained
         self.processor = load(self.folder, trust_remote_code=False, backend="pil")

@@ -49,6 +49,7 @@ class LanguageModeling(TextPreprocessor):
     """
 
     def prepare(self) -> list[Feed]:
+        """Load the tokenizer, choose how prompts and responses are joined, and make generation stop after one."""
         used = [column for column in self.columns if column.role != "unused"]
         needs_template = any(column.kind == "messages" for column in used)
         self._is_plain_text = not (needs_template or with_role(used, "completion"))
@@ -74,6 +75,7 @@ class LanguageModeling(TextPreprocessor):
         return feeds
 
     def encode(self, row: Row) -> Iterator[Row]:
+        """Yield the tokenized samples of one row. A long plain text gives several, and an empty response none."""
         dialogue = to_dialogue(self.columns, row)
         if self._is_plain_text and row[self._text]:
             yield from self._plain(row[self._text])

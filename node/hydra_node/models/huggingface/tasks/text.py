@@ -32,6 +32,7 @@ class TextPreprocessor(Preprocessor):
     """The base class of the tasks on texts. It loads the tokenizer, and limits the number of tokens in a sample."""
 
     def prepare(self) -> list[Feed]:
+        """Load the tokenizer, limit the length of a sample, and describe the sample's fields "input" and "label"."""
         self.processor = tokenizer = self._load_tokenizer()
         if tokenizer.pad_token is None:
             tokenizer.pad_token = tokenizer.eos_token

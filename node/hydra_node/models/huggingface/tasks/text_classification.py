@@ -41,6 +41,9 @@ class TextClassification(TextPreprocessor):
         return feeds
 
     def encode(self, row: Row) -> Iterator[Row]:
+        """Yield the token IDs and the class of one row, truncated to the maximum length, or nothing if its text is
+        empty.
+        """
         texts = [row[name] or "" for name in self._inputs]
         encoded = self._tokenize(*texts)
         if not any(texts) or not encoded["input_ids"]:

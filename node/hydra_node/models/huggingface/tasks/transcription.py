@@ -89,6 +89,7 @@ class Transcription(Preprocessor):
         return [*audio_windows.window_feeds(config.num_mel_bins), token_label_feed(config.vocab_size)]
 
     def encode(self, row: Row) -> Iterator[Row]:
+        """Yield the spectrogram and the transcript's tokens of one row, or nothing if the transcript is unusable."""
         clip = required(row, self._recording)
         labels = self._tokenize(row)
         if reason := self._reason_to_skip(labels):
@@ -98,6 +99,7 @@ class Transcription(Preprocessor):
             yield self._window(clip, self._padded_share) | {"label": labels}
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        """Return the cross-entropy of each clip's transcript, summed over its tokens, in the form of `token_loss`."""
         assert self.slots is not None
         sound = whisper.encode_sound(model, audio_windows.read_features(batch["input"], batch["levels"]))
         labels = batch["label"][:, : self.slots.count(sound.shape[1])]
