@@ -52,7 +52,7 @@ class LocalBatch:
         """Pass the contribution to the all-reduce, unless that has one or has stopped waiting for it."""
         samples = 0 if declined else len(self.positions)
         if not self.future.done() and self.future.set_running_or_notify_cancel():
-            telemetry = Telemetry(samples, time.monotonic() - self._started_at)
+            telemetry = Telemetry(samples, time.perf_counter() - self._started_at)
             self.future.set_result(Contribution(vector, samples, telemetry))
 
 

@@ -1,9 +1,11 @@
 """LoopWorkload's behavior when the training loop is interrupted mid-step."""
 
 import asyncio
+import time
 from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 
@@ -12,7 +14,7 @@ from hydra_node.swarm.errors import TrainingInterruptedError, UnsupportedLoopErr
 from hydra_node.swarm.member import Swarm
 from hydra_node.swarm.model import LoopModel
 from hydra_node.swarm.update import UpdateRule
-from hydra_node.swarm.workload import LoopWorkload
+from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 
 
 async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -42,3 +44,11 @@ def test_processes_of_torchrun_are_refused_instead_of_training_alone(monkeypatch
     monkeypatch.setenv("WORLD_SIZE", "2")
     with pytest.raises(UnsupportedLoopError, match="one member for each GPU"):
         Swarm.join(SwarmJob("ranks", steps=1, global_batch=1))
+
+
+def test_a_local_batch_is_timed_with_one_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On Windows, `perf_counter` and `monotonic` have different origins."""
+    monkeypatch.setattr(time, "perf_counter", lambda: time.monotonic() + 1e6)
+    batch = LocalBatch(np.arange(4))
+    batch.submit(np.zeros(1, np.float32))
+    assert 0 <= batch.future.result().telemetry.compute_seconds < 1e3
