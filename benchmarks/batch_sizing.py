@@ -25,11 +25,11 @@ from safetensors.numpy import load_file
 from benchmarks.support import result
 from harness.virtual_cluster import SCENARIOS, Cluster, Scenario
 from hydra_node.batching.arrays import FloatArray
-from hydra_node.batching.learned import Learned, Weights, pretrained_weights
-from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, Items
+from hydra_node.batching.learned import LearnedPolicy, Weights, pretrained_weights
+from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, StepSamples
 from hydra_node.batching.planner import POLICIES
 from hydra_node.batching.policy import BatchPolicy
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 
 MODE = result.Mode.LOCAL
 CONTENDERS = ("equal", "waterfill", "no_network", "rl")
@@ -41,7 +41,7 @@ class Size:
     """A simulated job. Its first `warmup` steps are not timed. With `clips`, its samples differ in cost."""
 
     workers: int
-    batch: Batch
+    batch: GlobalBatch
     steps: int = 400
     warmup: int = 20
     clips: bool = False
@@ -51,7 +51,10 @@ HOMES = {
     "owners": replace(SCENARIOS["homes"], doubling=True, burst=0.02, churn=0.01),
     "alike": SCENARIOS["identical_homes"],
 }
-SPEECH, TABLE = Size(16, Batch(64), steps=200, warmup=0, clips=True), Size(16, Batch(256, 4), steps=200, warmup=0)
+SPEECH, TABLE = (
+    Size(16, GlobalBatch(64), steps=200, warmup=0, clips=True),
+    Size(16, GlobalBatch(256, 4), steps=200, warmup=0),
+)
 JOBS = {
     f"{data}_{trainers}_{name}": (replace(scenario, per_sample=seconds), replace(size, workers=trainers))
     for name, scenario in HOMES.items()
@@ -60,17 +63,17 @@ JOBS = {
 }
 
 
-def draw_clips(count: int, rng: np.random.Generator) -> Items:
+def draw_clips(count: int, rng: np.random.Generator) -> StepSamples:
     """Return the clips of one step, which cost from an eighth to eight times the average."""
     costs = rng.gamma(1.5, 1 / 1.5, count).clip(1 / 8, 8)
-    return Items(UNITS_PER_SAMPLE * costs, np.full(count, NOBODY))
+    return StepSamples(UNITS_PER_SAMPLE * costs, np.full(count, NOBODY))
 
 
 def make_policy(contender: str, shape: tuple[int, int], weights: Weights) -> BatchPolicy:
     if contender == "no_network":
-        return Learned(shape, {name: np.zeros_like(value) for name, value in weights.items()})
+        return LearnedPolicy(shape, {name: np.zeros_like(value) for name, value in weights.items()})
     if contender == "rl":
-        return Learned(shape, weights)
+        return LearnedPolicy(shape, weights)
     return POLICIES[contender](shape)
 
 
@@ -154,7 +157,7 @@ def main() -> None:
     MODE.announce()
     weights = load_file(options.weights) if options.weights else pretrained_weights()
     seeds = range(*map(int, options.seeds.split(":")))
-    usual_size = Size(options.workers, Batch(options.batch or 64 * options.workers))
+    usual_size = Size(options.workers, GlobalBatch(options.batch or 64 * options.workers))
     # Scenarios of one size are simulated together, which is much faster.
     by_size: dict[Size, dict[str, Scenario]] = {}
     for case in options.scenarios:

@@ -10,8 +10,8 @@ from typing import NamedTuple
 import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
-from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, Items
-from hydra_node.batching.water_filling import Batch, water_fill
+from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, StepSamples
+from hydra_node.batching.water_filling import GlobalBatch, water_fill
 
 _SPEECH_JOBS = 0.3  # of all jobs
 _TINY_BATCHES = 0.08  # of the others; a sponsor can choose a batch with fewer samples than trainers
@@ -30,14 +30,14 @@ class RandomJob(NamedTuple):
     """
 
     workers: int
-    batch: Batch
+    batch: GlobalBatch
     cost_spread: float = 0.0
 
-    def items(self, rng: np.random.Generator) -> Items:
+    def items(self, rng: np.random.Generator) -> StepSamples:
         """Draw the samples of one step, which cost from an eighth to eight times the average."""
         samples = self.batch.total // UNITS_PER_SAMPLE
         costs = rng.lognormal(-(self.cost_spread**2) / 2, self.cost_spread, samples)
-        return Items(UNITS_PER_SAMPLE * costs.clip(1 / 8, 8), np.full(samples, NOBODY))
+        return StepSamples(UNITS_PER_SAMPLE * costs.clip(1 / 8, 8), np.full(samples, NOBODY))
 
 
 def random_job(rng: np.random.Generator) -> RandomJob:
@@ -48,13 +48,13 @@ def random_job(rng: np.random.Generator) -> RandomJob:
     workers = int(rng.choice([2, 2, 3, 4, 4, 4, 5, 6, 8, 8, 12, 16, 16]))
     if rng.random() < _SPEECH_JOBS:
         clips = int(rng.choice([32, 48, 64, 96, 128]))
-        return RandomJob(workers, Batch(UNITS_PER_SAMPLE * clips), cost_spread=rng.uniform(0.3, 1.1))
+        return RandomJob(workers, GlobalBatch(UNITS_PER_SAMPLE * clips), cost_spread=rng.uniform(0.3, 1.1))
     if rng.random() < _TINY_BATCHES:
-        return RandomJob(workers, Batch(int(rng.integers(3, 17))))
+        return RandomJob(workers, GlobalBatch(int(rng.integers(3, 17))))
     total = int(rng.choice([32, 48, 64, 128, 128, 256, 256, 384, 512, 512]))
     has_fixed_shapes = rng.random() < 0.3  # texts of uneven length need no rounding to micro-batches
     micro_batch = max(total // int(rng.choice([16, 16, 32, 64])), 2) if has_fixed_shapes else 1
-    return RandomJob(workers, Batch(total, micro_batch))
+    return RandomJob(workers, GlobalBatch(total, micro_batch))
 
 
 class RandomSwarms:
@@ -67,7 +67,7 @@ class RandomSwarms:
         steady: Mask (swarms, 1) of the swarms that have little to gain from safety margins.
     """
 
-    def __init__(self, batch: Batch, shape: tuple[int, int], rng: np.random.Generator) -> None:
+    def __init__(self, batch: GlobalBatch, shape: tuple[int, int], rng: np.random.Generator) -> None:
         self.batch = batch
         self._shape = shape
         self._rng = rng
@@ -166,7 +166,7 @@ class RandomSwarms:
         cost = np.exp(self.log_cost)
         overhead = self._overhead + self._link + cost * self._unreported
         per_part = cost * (1 - self._unreported) / (_PARTS * self._share)
-        batch = Batch(_PARTS * self.batch.total)
+        batch = GlobalBatch(_PARTS * self.batch.total)
         most = self.present * np.floor(np.minimum(_PARTS * self._memory, batch.total))
         parts = water_fill(batch, overhead, per_part, least=np.zeros(self._shape), most=most)
         return np.where(parts < most, parts / _PARTS, np.nan)

@@ -32,11 +32,11 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import HOME_LINK_SPEED, CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
-from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat, measure
+from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat, VectorSlice, hash_slice
 from hydra_node.allreduce.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_header
@@ -156,7 +156,7 @@ class Swarm:
         self.refused: Counter[str] = Counter()
         self.machines: dict[str, Machine] = {}
         self._job = job
-        self._vector = measure(np.ones(SIZE, DTYPE), SIZE)
+        self._vector = hash_slice(np.ones(SIZE, DTYPE), SIZE)
         self._planner = BatchPlanner("rl")
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
@@ -187,7 +187,7 @@ class Swarm:
         sends = {name: self._job.size / device.up for name, device in devices.items()}
         waits, telemetry = dict(sends), dict[str, Telemetry]()
         for _ in range(HISTORY_STEPS):
-            sizes = self._planner.plan(Batch(self._job.samples * self._members), tuple(devices), telemetry)
+            sizes = self._planner.plan(GlobalBatch(self._job.samples * self._members), tuple(devices), telemetry)
             seconds = {name: size * devices[name].per_sample for name, size in sizes.items()}
             telemetry = {
                 name: Telemetry(sizes[name], seconds[name], waits[name], 0.0, sends[name], seconds[name])
@@ -231,7 +231,7 @@ class Swarm:
 
     def _transmit(self, source: Machine, action: ev.Send) -> None:
         message, target = action.message, self.machines[action.to]
-        if isinstance(message, msg.Value):
+        if isinstance(message, msg.StagedResult):
             # The only vector message that is hashed solely on receipt, so it must pass through the decoder.
             body, numbers = msg.encode(message, FP32)
             message = msg.decode(body, b"".join(numbers), FP32)
@@ -272,10 +272,14 @@ class Swarm:
             transfer = next((each for each in source.waiting if isinstance(each.message, msg.Shard)), source.waiting[0])
             source.waiting.remove(transfer)
             message, target = transfer.message, transfer.target
-            if transfer.rest == transfer.size and isinstance(message, msg.Part) and _outdated(message, source.member):
+            if (
+                transfer.rest == transfer.size
+                and isinstance(message, msg.ResultPart)
+                and _outdated(message, source.member)
+            ):
                 source.left.pop(_key(message, target.name), None)
                 continue
-            if transfer.rest == transfer.size and isinstance(message, msg.Committed):
+            if transfer.rest == transfer.size and isinstance(message, msg.CommittedEntries):
                 begun = ev.ReceivingEntries(source.name, transfer.size)
                 self.at(source.device.delay(target.device), partial(self._feed, target, begun))
             piece = min(PIECE, transfer.rest)
@@ -297,7 +301,7 @@ class Swarm:
         if key is not None:
             # A send completes when the receiver has read everything.
             source.left[key] = through
-        if isinstance(message, msg.Committed):
+        if isinstance(message, msg.CommittedEntries):
             source.left.pop(key, None)
         self.at(through - self.now, partial(self._feed, target, ev.Received(source.name, message)))
 
@@ -315,7 +319,7 @@ class Swarm:
             return round(len(message.payload) / SIZE * self._job.size)
         if isinstance(message, msg.Chunk):
             return sum(map(len, message.payload))
-        if isinstance(message, msg.Committed):
+        if isinstance(message, msg.CommittedEntries):
             results, records = divmod(sum(map(len, message.payload)), VECTOR)
             return results * self._job.size + records
         return 0
@@ -329,7 +333,7 @@ class Swarm:
             if isinstance(action, ev.Send):
                 self._transmit(machine, action)
             elif isinstance(action, ev.Sum):
-                total: Piece = reduce_shard(action, FP32)
+                total: VectorSlice = reduce_shard(action, FP32)
                 self.at(0.0, partial(self._feed, machine, ev.Summed(action, total)))
             else:
                 self._work(machine, action)
@@ -370,7 +374,7 @@ class Swarm:
 
     def _plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
         total = self._job.samples * self._members
-        shares = self._planner.plan(Batch(total), members, telemetry)
+        shares = self._planner.plan(GlobalBatch(total), members, telemetry)
         ends = itertools.accumulate(shares.values(), initial=step * total)
         return {
             name: ((start, start + share),) if share else ()
@@ -400,7 +404,7 @@ def _digest(step: int) -> bytes:
     return hashlib.sha256(step.to_bytes(8, "big")).digest()
 
 
-def _outdated(part: msg.Part, member: Member) -> bool:
+def _outdated(part: msg.ResultPart, member: Member) -> bool:
     """Return whether the sender has moved past the part's attempt."""
     if member.log is None or member.slot is None or member.slot.reduction is None or part.height != member.log.height:
         return member.log is None or part.view != member.log.view.number
@@ -412,11 +416,11 @@ def _key(message: msg.Message, to: str) -> object:
     match message:
         case msg.Shard():
             return to, message.commitment.step, message.start
-        case msg.Part():
+        case msg.ResultPart():
             return to, message.height, message.view, message.attempt, message.owner, message.spec_id
-        case msg.Value():
+        case msg.StagedResult():
             return to, message.height, message.view, message.record.attempt
-        case msg.Committed():
-            return to, msg.Committed
+        case msg.CommittedEntries():
+            return to, msg.CommittedEntries
         case _:
             return None

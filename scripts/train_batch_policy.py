@@ -16,9 +16,9 @@ from safetensors.numpy import save_file
 
 from harness.random_swarms import RandomSwarms, random_job
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, swarm_mean
-from hydra_node.batching.learned import Action, Learned, Observation, network
-from hydra_node.batching.packing import Items
-from hydra_node.batching.policy import PAY_DECAY, Bounds
+from hydra_node.batching.learned import LearnedPolicy, Observation, PolicyAction, policy_network
+from hydra_node.batching.packing import StepSamples
+from hydra_node.batching.policy import PAY_DECAY, BatchBounds
 
 PACKAGED_WEIGHTS = Path(__file__).resolve().parents[1] / "node/hydra_node/batching/weights.safetensors"
 FEATURES, COST_OPTIONS, MARGIN_OPTIONS, HIDDEN = 43, 13, 6, 64
@@ -47,14 +47,14 @@ LEARNING_RATE = 7e-4
 REPORT_EVERY = 1000
 
 
-class Learner(Learned):
+class Learner(LearnedPolicy):
     """The policy, which keeps its latest observation and the differentiable actions for it."""
 
     observation: Observation
     actions: torch.Tensor
-    bounds: Bounds
+    bounds: BatchBounds
 
-    def choose(self, bounds: Bounds) -> IntArray:
+    def choose(self, bounds: BatchBounds) -> IntArray:
         self.bounds = bounds
         return super().choose(bounds)
 
@@ -62,7 +62,7 @@ class Learner(Learned):
         assert self._weights is not None
         inputs = (torch.from_numpy(array.astype(np.float32, order="C")) for array in observation.inputs())
         self.observation = observation
-        self.actions = torch.stack(network(self._weights, *inputs))
+        self.actions = torch.stack(policy_network(self._weights, *inputs))
         return self.actions.detach().double().numpy()
 
 
@@ -94,14 +94,14 @@ class Job:
         self.steps_left -= 1
         return loss
 
-    def _loss(self, exploration: float, items: Items | None) -> torch.Tensor:
+    def _loss(self, exploration: float, items: StepSamples | None) -> torch.Tensor:
         """Score variations of the latest actions.
 
         The two of a pair rest the same workers and have opposite noise on the other actions. So their difference shows
         the effect of the noise alone, and their mean that of resting.
         """
-        continuous = self._policy.actions[: Action.REST, None]
-        resting = torch.distributions.Bernoulli(logits=self._policy.actions[Action.REST], validate_args=False)
+        continuous = self._policy.actions[: PolicyAction.REST, None]
+        resting = torch.distributions.Bernoulli(logits=self._policy.actions[PolicyAction.REST], validate_args=False)
         rests = resting.sample((PAIRS,))
         noise = torch.randn(len(continuous), *rests.shape)
         variations = [torch.cat([continuous.detach() + sign * exploration * noise, rests[None]]) for sign in (1, -1)]
@@ -124,7 +124,7 @@ class Job:
         alone would never lead out of these states.
         """
         swarms, actions = self._swarms, self._policy.actions
-        error = torch.from_numpy(self._policy.observation.log_cost - swarms.log_cost) + actions[Action.COST]
+        error = torch.from_numpy(self._policy.observation.log_cost - swarms.log_cost) + actions[PolicyAction.COST]
 
         def relative_to(workers: BoolArray) -> torch.Tensor:
             mask = torch.from_numpy(workers)
@@ -134,7 +134,7 @@ class Job:
         equal = swarms.equal & swarms.present
         lag = torch.from_numpy(equal * (-self._lead).clip(0.0, MAX_LEAD))
         underrating = (relative_to(equal) - NEGLECT_TOLERANCE).relu()
-        resting = torch.nn.functional.softplus(actions[Action.REST])
+        resting = torch.nn.functional.softplus(actions[PolicyAction.REST])
         # Equal machines may have to rest in rotation, so a lag of one step is no reason against it.
         neglect = lag * underrating + (lag - 1).relu() * resting / 4
         overrating = (-relative_to(swarms.present) - OVERRATING_TOLERANCE).relu()
@@ -149,8 +149,8 @@ class Job:
         ideal = swarms.ideal_sizes() * (1 - REPAYMENT * self._lead.clip(-2.0, 2.0))
         judged = torch.from_numpy(swarms.steady & ~np.isnan(ideal) & (self._policy.costs.log_costs.count > 0))
         sizes = judged * torch.from_numpy(ideal).nan_to_num()
-        per_sample = (torch.from_numpy(seen.log_cost) + actions[Action.COST]).exp()
-        overhead = torch.from_numpy(seen.overhead) + torch.from_numpy(seen.compute) * actions[Action.MARGIN]
+        per_sample = (torch.from_numpy(seen.log_cost) + actions[PolicyAction.COST]).exp()
+        overhead = torch.from_numpy(seen.overhead) + torch.from_numpy(seen.compute) * actions[PolicyAction.MARGIN]
         finish = overhead + per_sample * sizes
 
         speed = (sizes > 0) / per_sample

@@ -35,10 +35,10 @@ def names(count: int) -> tuple[str, ...]:
     return tuple(name_of(place) for place in range(count))
 
 
-def plan(members: int) -> msg.Plan:
+def plan(members: int) -> msg.StepPlan:
     everyone = names(members)
     owners, ranges = everyone[:MAX_OWNERS], dict.fromkeys(everyone, RANGES)
-    return msg.Plan(**FENCE, step=STEP, participants=everyone, owners=owners, ranges=ranges)
+    return msg.StepPlan(**FENCE, step=STEP, participants=everyone, owners=owners, ranges=ranges)
 
 
 def decision(members: int) -> msg.Accept:
@@ -66,7 +66,7 @@ def decision(members: int) -> msg.Accept:
     return msg.Accept(**FENCE, record=record)
 
 
-VOTE = msg.Vote(**FENCE, digest=DIGEST, signature=SIGNATURE)
+VOTE = msg.RecordVote(**FENCE, digest=DIGEST, signature=SIGNATURE)
 STATUS = msg.Status(incarnation=INCARNATION, genesis=DIGEST, height=STEP, view=1, promised=0)
 
 

@@ -7,13 +7,13 @@ from benchmarks.batch_sizing import Size, run
 from harness.virtual_cluster import SCENARIOS
 from hydra_node.batching.arrays import FloatArray
 from hydra_node.batching.learned import pretrained_weights
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 
 
 @pytest.mark.slow
 def test_the_network_shortens_disturbed_steps_and_keeps_the_stated_limits() -> None:
     learned, ablated, plain = (
-        run(contender, SCENARIOS, range(20), Size(8, Batch(512)), pretrained_weights())
+        run(contender, SCENARIOS, range(20), Size(8, GlobalBatch(512)), pretrained_weights())
         for contender in ("rl", "no_network", "waterfill")
     )
 

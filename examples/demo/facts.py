@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from examples.demo.participants import Part, names
-from hydra_node.allreduce.core.record import StepRecord, validly_signed
+from hydra_node.allreduce.core.record import StepRecord, find_valid_signers
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
@@ -139,7 +139,7 @@ def training_facts(sources: Sources) -> dict[str, Any]:
         "false_steps": document.false_steps,
         "launches_began_at": [restart.step for restart in certified_head_of(sources.history, job).restarts],
         # Each of them has signed the digest of the state from which it started.
-        "signers_of_last_state": len(validly_signed(steps[max(steps)], SignatureVerifier().verify)),
+        "signers_of_last_state": len(find_valid_signers(steps[max(steps)], SignatureVerifier().verify)),
     }
 
 

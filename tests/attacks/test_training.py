@@ -94,7 +94,7 @@ async def test_a_wrong_bit_that_is_found_in_the_closing_round_voids_no_pay(
         found = await first_false_step(job)
         assert found is not None
         false, state = found
-        await job.accuse(accuser, false.charge.step, state)
+        await job.accuse(accuser, false.accused_part.step, state)
         for number in (1, 2):
             await job.skip_appeals(number)
         accounts = await close_accounts(job, "mole", *{accuser} - {"outsider"})

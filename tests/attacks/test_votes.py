@@ -24,7 +24,7 @@ from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.registration import stake_up_to
-from hydra_node.runner.accusations import Judgment, evidence_limit
+from hydra_node.runner.accusations import Judgment, max_evidence_bytes
 from hydra_node.runner.replay import Offense
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.settlement import JudgedAccusation, VoterReport
@@ -48,7 +48,7 @@ def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
 
 async def accuse_at_the_limits(job: AuditedJob, accuser: str, *, warm: str) -> int:
     """Name files around the size limit, which only the validator `warm` has already. Return the wei of the bonds."""
-    limit = evidence_limit(job.job.spec)
+    limit = max_evidence_bytes(job.job.spec)
     sizes = [limit - 1, limit, limit + 1, 2 * limit + 4 * CHUNK_BYTES + 1]
     data = random.Random(1).randbytes(max(sizes))
     await asyncio.to_thread(stake_up_to, job.client(accuser), STAKE + len(sizes) * BOND)

@@ -8,7 +8,7 @@ from harness.virtual_cluster import recorded_noise
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 
 COMPUTE, OVERHEAD, SEND = range(3)
 
@@ -97,7 +97,7 @@ def run(schedule: Schedule, policy: str = "rl") -> tuple[IntArray, float]:
             planner, reports = BatchPlanner(policy), {}
         members = [machine for machine in members if online[machine]]
         members += [machine for machine in range(machines) if online[machine] and machine not in members]
-        plan = planner.plan(Batch(schedule.total), [str(machine) for machine in members], reports)
+        plan = planner.plan(GlobalBatch(schedule.total), [str(machine) for machine in members], reports)
         sizes[step, members] = list(plan.values())
 
         batch, delays = sizes[step], schedule.delays[:, step]

@@ -18,7 +18,7 @@ from blake3 import blake3
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution, ContributionBuffer
 from hydra_node.allreduce.core.events import Contributed, Sum
-from hydra_node.allreduce.core.messages import Part, Plan, Report, Shard, ShardReceipt
+from hydra_node.allreduce.core.messages import Report, ResultPart, Shard, ShardReceipt, StepPlan
 from hydra_node.allreduce.core.record import (
     Commitment,
     MembershipView,
@@ -28,7 +28,7 @@ from hydra_node.allreduce.core.record import (
     count_samples,
 )
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import Piece
+from hydra_node.allreduce.tensor.codec import VectorSlice
 from hydra_node.allreduce.tensor.vectors import Vector
 
 
@@ -68,7 +68,7 @@ def sum_messages(record: StepRecord, digests: Sequence[bytes]) -> dict[str, byte
     }
 
 
-def unsigned_shards(
+def find_unsigned_owners(
     record: StepRecord, digests: Sequence[bytes], verify: Callable[[str, bytes, bytes], bool]
 ) -> list[str]:
     """Return the owners that did not sign their shard of a result. No honest member votes unless there are none."""
@@ -81,14 +81,14 @@ class SignedSum(NamedTuple):
     """An owner's reduced shard."""
 
     spec_id: bytes
-    total: Piece
+    total: VectorSlice
     signature: bytes
 
 
 class Reduction:
     """Collects the shards, reports and parts of one attempt. A retry starts with a new instance."""
 
-    def __init__(self, plan: Plan, context: Context, view: MembershipView, now: float) -> None:
+    def __init__(self, plan: StepPlan, context: Context, view: MembershipView, now: float) -> None:
         self.plan = plan
         self.deadlines = Deadlines(plan, context, now)
         self._context = context
@@ -228,7 +228,7 @@ class Reduction:
         limits.pop(self._view.leader, None)
         return part.spec_id == self.spec_id and part.total.norm <= limits.get(owner, math.inf)
 
-    def receive_part(self, part: Part) -> None:
+    def receive_part(self, part: ResultPart) -> None:
         """Store a part if its owner has signed it, whichever member has relayed it."""
         start, _ = self.shard(part.owner, part.size)
         message = sum_message(self._context.swarm, self.plan.step, part.spec_id, start, part.payload.digests)
@@ -261,7 +261,7 @@ class Reduction:
         digest = vectors.combine(record.size, digests)
         record = msgspec.structs.replace(record, result_digest=digest, sum_signatures=signatures)
         # A part may be signed for another offset. Voters check exactly as a validator does.
-        unsigned = unsigned_shards(record, digests, self._context.keys.verify)
+        unsigned = find_unsigned_owners(record, digests, self._context.keys.verify)
         for owner in unsigned:
             del self.parts[owner]
         if unsigned:
@@ -270,7 +270,7 @@ class Reduction:
         # The parts stay available for retransmission. As views of the result, they take no memory of their own.
         for owner, (start, stop) in record.shards.items():
             part = self.parts[owner]
-            view = Piece(result[start:stop], chunk, part.total.digests, part.total.norms)
+            view = VectorSlice(result[start:stop], chunk, part.total.digests, part.total.norms)
             self.parts[owner] = part._replace(total=view)
         self.is_assembled = True
         return record, result
@@ -327,7 +327,7 @@ class Deadlines:
     The `note_` methods record when things arrive, and the properties derive times from that, in seconds.
     """
 
-    def __init__(self, plan: Plan, context: Context, now: float) -> None:
+    def __init__(self, plan: StepPlan, context: Context, now: float) -> None:
         self.started = now
         self._plan = plan
         self._context = context

@@ -7,7 +7,7 @@ import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed, impute, lower_median
 
-_WINDOW = 32  # measurements
+_HISTORY_LENGTH = 32  # measurements
 _RECENT = 4  # measurements in a row that make a change a lasting one
 _OUTLIER = 3.5  # times the usual value
 
@@ -58,7 +58,7 @@ class CostEstimator(WorkerIndexed):
         self.sends = History(shape)
         self.fractions = History(shape)
         self.fixed_cost = FixedCost(shape)
-        self.cycle = Cycle(shape)
+        self.cycle = PeriodDetector(shape)
         self.memory = MemoryLimit(shape)
 
     def observe(
@@ -132,14 +132,14 @@ class History(WorkerIndexed):
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
-        self.values = np.full((_WINDOW, *shape), np.nan)
+        self.values = np.full((_HISTORY_LENGTH, *shape), np.nan)
         self.count = np.zeros(shape)
 
     def append(self, measured: FloatArray) -> None:
         """Add the values that are not NaN."""
         seen = ~np.isnan(measured)
         self.values = np.where(seen, np.concatenate([measured[None], self.values[:-1]]), self.values)
-        self.count = np.minimum(self.count + seen, _WINDOW)
+        self.count = np.minimum(self.count + seen, _HISTORY_LENGTH)
 
     @property
     def latest(self) -> FloatArray:
@@ -172,7 +172,7 @@ class History(WorkerIndexed):
         return mean
 
 
-class Cycle(WorkerIndexed):
+class PeriodDetector(WorkerIndexed):
     """Finds periodic load, by scoring each lag k on how well the log cost of k steps ago predicts the next.
 
     Attributes:

@@ -17,7 +17,7 @@ from safetensors.numpy import load
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, impute, lower_median, swarm_mean
 from hydra_node.batching.estimator import at_equal_share
-from hydra_node.batching.policy import PAY_DECAY, BatchPolicy, Bounds
+from hydra_node.batching.policy import PAY_DECAY, BatchBounds, BatchPolicy
 from hydra_node.batching.water_filling import water_fill
 
 Weights = Mapping[str, Any]
@@ -33,7 +33,7 @@ _SIMILAR = 0.25  # the relative difference in time within which two workers look
 _TIME_SLICE = 0.03  # seconds; a shorter step measures the operating system's scheduler more than the machine
 
 
-class Action(IntEnum):
+class PolicyAction(IntEnum):
     """What the network decides for each worker."""
 
     COST = 0  # added to its log cost
@@ -57,7 +57,7 @@ class Observation:
         margin_options: Changes to the margin that the network can mix, with the same axes as `cost_options`.
     """
 
-    bounds: Bounds
+    bounds: BatchBounds
     log_cost: FloatArray
     overhead: FloatArray
     compute: FloatArray
@@ -67,21 +67,21 @@ class Observation:
     margin_options: FloatArray
 
     def inputs(self) -> tuple[FloatArray, ...]:
-        """Return the arguments of `network` that follow its weights."""
+        """Return the arguments of `policy_network` that follow its weights."""
         return self.features, self.cost_options, self.margin_options, self.bounds.present.astype(np.float64)
 
     def sizes(self, actions: FloatArray) -> IntArray:
         """Return the local batch sizes for actions of the shape (len(Action), ..., workers)."""
         bounds = self.bounds
-        most = np.where(self.erratic & (actions[Action.REST] > 0), bounds.least, bounds.most)
+        most = np.where(self.erratic & (actions[PolicyAction.REST] > 0), bounds.least, bounds.most)
         others_suffice = most.sum(axis=-1, keepdims=True) >= bounds.batch.total
         return water_fill(
             bounds.batch,
-            self.overhead + self.compute * actions[Action.MARGIN],
-            np.exp(self.log_cost + actions[Action.COST].clip(-_MAX_COST_CHANGE, _MAX_COST_CHANGE)),
+            self.overhead + self.compute * actions[PolicyAction.MARGIN],
+            np.exp(self.log_cost + actions[PolicyAction.COST].clip(-_MAX_COST_CHANGE, _MAX_COST_CHANGE)),
             least=bounds.least,
             most=np.where(others_suffice, most, bounds.most),
-            slack=actions[Action.SLACK].clip(0.0, _MAX_SLACK),
+            slack=actions[PolicyAction.SLACK].clip(0.0, _MAX_SLACK),
         )
 
 
@@ -92,8 +92,8 @@ def pretrained_weights() -> Weights:
     return {name: value.astype(np.float64) for name, value in load(data).items()}
 
 
-def network(weights: Weights, features: Any, cost_options: Any, margin_options: Any, present: Any) -> list[Any]:
-    """Return one array (..., workers) for each `Action`.
+def policy_network(weights: Weights, features: Any, cost_options: Any, margin_options: Any, present: Any) -> list[Any]:
+    """Return one array (..., workers) for each `PolicyAction`.
 
     Workers share all weights and interact through the mean of the first layer (Zaheer et al., Deep Sets, 2017).
     It accepts NumPy arrays and torch tensors, so that training and inference run the same code.
@@ -109,7 +109,7 @@ def network(weights: Weights, features: Any, cost_options: Any, margin_options: 
     ]
 
 
-class Learned(BatchPolicy):
+class LearnedPolicy(BatchPolicy):
     """The `rl` policy. `weights` defaults to the pretrained ones."""
 
     def __init__(self, shape: tuple[int, ...], weights: Weights | None = None) -> None:
@@ -117,7 +117,7 @@ class Learned(BatchPolicy):
         self._weights = weights
         self._lead = np.zeros(shape)  # like `surplus`, but over the workers that look alike
 
-    def choose(self, bounds: Bounds) -> IntArray:
+    def choose(self, bounds: BatchBounds) -> IntArray:
         observation, alike = self._observation(bounds)
         sizes = observation.sizes(self.act(observation))
 
@@ -127,9 +127,9 @@ class Learned(BatchPolicy):
 
     def act(self, observation: Observation) -> FloatArray:
         """Return the network's actions, with the shape (len(Action), ..., workers)."""
-        return np.stack(network(self._weights or pretrained_weights(), *observation.inputs()))
+        return np.stack(policy_network(self._weights or pretrained_weights(), *observation.inputs()))
 
-    def _slow_start(self, bounds: Bounds, plain: IntArray, compute: FloatArray) -> Bounds:
+    def _slow_start(self, bounds: BatchBounds, plain: IntArray, compute: FloatArray) -> BatchBounds:
         """Keep a worker that has only had small batches near what it has shown it can do in `compute` seconds.
 
         The network may suspect that such a worker only looks slow. If it is wrong, everyone waits. But a fixed
@@ -147,7 +147,7 @@ class Learned(BatchPolicy):
         limit = np.maximum(batch.affordable(budget), plain).clip(1, bounds.most)
         return replace(bounds, most=np.where(is_small, limit, bounds.most))
 
-    def _observation(self, bounds: Bounds) -> tuple[Observation, FloatArray]:
+    def _observation(self, bounds: BatchBounds) -> tuple[Observation, FloatArray]:
         """Return the observation, and which workers look alike.
 
         All inputs are ratios, so that one network serves steps of milliseconds and of minutes. Constant factors only
@@ -257,7 +257,7 @@ class Learned(BatchPolicy):
         return observation, alike
 
 
-def _protect_small_shares(bounds: Bounds, plain: IntArray, doubt: FloatArray) -> Bounds:
+def _protect_small_shares(bounds: BatchBounds, plain: IntArray, doubt: FloatArray) -> BatchBounds:
     """Let the network cut a slow worker's water-filling share, `plain`, only by the fraction `doubt`.
 
     Dropping such a worker costs the swarm too little for the reward to notice, but a large swarm has many of them.

@@ -25,7 +25,7 @@ _FAIRNESS = 4  # a worker with a tenth too few samples counts as half again as s
 _LAST_RESORT = 1e30  # a finishing time that only the worker that has missed the sample exceeds
 
 
-class Items(NamedTuple):
+class StepSamples(NamedTuple):
     """The N samples of one step.
 
     Attributes:
@@ -59,7 +59,7 @@ class Packer(WorkerIndexed):
         self._work = np.full(shape, float(_PRIOR_SAMPLES))  # in samples of average cost
         self._samples = np.full(shape, float(_PRIOR_SAMPLES))
 
-    def pack(self, items: Items, shares: IntArray, due: BoolArray) -> Packing:
+    def pack(self, items: StepSamples, shares: IntArray, due: BoolArray) -> Packing:
         """Give each sample to a worker. The result affects later steps only once it is passed to `record`.
 
         Args:

@@ -13,11 +13,11 @@ import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed, lower_median
 from hydra_node.batching.estimator import History
-from hydra_node.batching.learned import Learned
-from hydra_node.batching.packing import Items
-from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
+from hydra_node.batching.learned import LearnedPolicy
+from hydra_node.batching.packing import StepSamples
+from hydra_node.batching.policy import BatchPolicy, EqualPolicy, WaterFillPolicy
 from hydra_node.batching.telemetry import MAX_SAMPLES, MAX_SECONDS, Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 from hydra_node.errors import HydraError
 
 _UNEXPLAINED = 0.25  # of the step time
@@ -62,7 +62,11 @@ def median(values: FloatArray) -> float:
     return float(np.sort(values)[np.count_nonzero(~np.isnan(values)) // 2])
 
 
-POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {"equal": Equal, "waterfill": WaterFill, "rl": Learned}
+POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {
+    "equal": EqualPolicy,
+    "waterfill": WaterFillPolicy,
+    "rl": LearnedPolicy,
+}
 
 MAX_SPEEDUP = 64.0
 MAX_HEAD_START = 0.4  # of the median compute time
@@ -91,7 +95,7 @@ class BatchPlanner:
         self._check = TelemetryCheck((0,))
         self._padded_plans = deque[dict[str, int]](maxlen=_KEPT_PLANS)
 
-    def plan(self, batch: Batch, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> dict[str, int]:
+    def plan(self, batch: GlobalBatch, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> dict[str, int]:
         """Split the next global batch among the members.
 
         Args:
@@ -107,7 +111,7 @@ class BatchPlanner:
         self._padded_plans.append(dict(zip(members, batch.padded(sizes).tolist(), strict=True)))
         return dict(zip(members, sizes.tolist(), strict=True))
 
-    def assign(self, items: Items, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> list[str]:
+    def assign(self, items: StepSamples, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> list[str]:
         """Return the member that computes each sample of the next step, if samples differ in cost.
 
         The other arguments are as for `plan`, except that a report counts units of work instead of samples.

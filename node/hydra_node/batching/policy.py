@@ -7,8 +7,8 @@ import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed, impute, rank, swarm_mean
 from hydra_node.batching.estimator import CostEstimator, History
-from hydra_node.batching.packing import Items, Packer, Packing
-from hydra_node.batching.water_filling import Batch, water_fill
+from hydra_node.batching.packing import Packer, Packing, StepSamples
+from hydra_node.batching.water_filling import GlobalBatch, water_fill
 
 PAY_DECAY = 0.99  # per step, of a difference in pay
 _FIRST_SHARE = 0.125  # of an equal share
@@ -17,7 +17,7 @@ _FIRST_SHARE = 0.125  # of an equal share
 MAX_IDLE_STEPS = 16
 
 
-class Turns(WorkerIndexed):
+class IdleTurns(WorkerIndexed):
     """Decides who must get work: a newcomer at once, and an idle worker every 2, then 4, 8 and 16 steps.
 
     Attributes:
@@ -89,10 +89,10 @@ def _sum_of_others(values: FloatArray) -> FloatArray:
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class BatchBounds:
     """The choice that a policy has in one step: each worker gets from `least` to `most` samples of the batch."""
 
-    batch: Batch
+    batch: GlobalBatch
     present: BoolArray
     least: FloatArray
     most: FloatArray
@@ -112,10 +112,10 @@ class BatchPolicy(WorkerIndexed, ABC):
         super().__init__(shape)
         self.costs = CostEstimator(shape)
         self.proven = ProvenSpeed(shape)
-        self.turns = Turns(shape)
+        self.turns = IdleTurns(shape)
         self.packer = Packer(shape)
         self.surplus = np.zeros(shape)
-        self._bounds: Bounds | None = None  # of the latest plan
+        self._bounds: BatchBounds | None = None  # of the latest plan
 
     def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
         """Update the policy from one step's measurements, in seconds; NaN marks a missing one.
@@ -130,7 +130,7 @@ class BatchPolicy(WorkerIndexed, ABC):
         workers = self._bounds.present.sum(axis=-1, keepdims=True)
         self.costs.observe(samples, compute, overhead, send, total=self._bounds.batch.total, workers=workers)
 
-    def plan(self, batch: Batch, present: BoolArray) -> IntArray:
+    def plan(self, batch: GlobalBatch, present: BoolArray) -> IntArray:
         """Choose the local batch sizes of the next step.
 
         Args:
@@ -144,26 +144,26 @@ class BatchPolicy(WorkerIndexed, ABC):
         self._record(sizes, sizes, due, present)
         return sizes
 
-    def assign(self, items: Items, present: BoolArray) -> Packing:
+    def assign(self, items: StepSamples, present: BoolArray) -> Packing:
         """Choose a worker for each sample of the next step. This method replaces `plan` if samples differ in cost.
 
         The policy then divides units of work, and `observe` expects the result's `loads` as the local batch sizes.
         """
-        shares, due = self._shares(Batch(round(items.units.sum())), present)
+        shares, due = self._shares(GlobalBatch(round(items.units.sum())), present)
         packing = self.packer.pack(items, shares, due)
         self.packer.record(packing)
         self._record(packing.counts, packing.loads, due, present)
         return packing
 
     @abstractmethod
-    def choose(self, bounds: Bounds) -> IntArray:
+    def choose(self, bounds: BatchBounds) -> IntArray:
         """Return the local batch sizes. `plan` and `assign` call it once per step."""
 
-    def _shares(self, batch: Batch, present: BoolArray) -> tuple[IntArray, BoolArray]:
+    def _shares(self, batch: GlobalBatch, present: BoolArray) -> tuple[IntArray, BoolArray]:
         """Return each worker's share of the batch, and a mask of the workers that are due for a turn."""
         self.forget(~present)
         due = self.turns.due(batch.total, present)
-        self._bounds = Bounds(batch, present, due.astype(np.float64), self._most(batch, present))
+        self._bounds = BatchBounds(batch, present, due.astype(np.float64), self._most(batch, present))
         return self._limit_to_proven(self.choose(self._bounds), self._bounds), due
 
     def _record(self, samples: IntArray, work: IntArray, due: BoolArray, present: BoolArray) -> None:
@@ -171,7 +171,7 @@ class BatchPolicy(WorkerIndexed, ABC):
         self.turns.record(samples, due)
         self.surplus = PAY_DECAY * self.surplus + present * (work / swarm_mean(work, present) - 1)
 
-    def _limit_to_proven(self, sizes: IntArray, bounds: Bounds) -> IntArray:
+    def _limit_to_proven(self, sizes: IntArray, bounds: BatchBounds) -> IntArray:
         """Move the samples that a worker's proven speed does not justify to the other workers."""
         batch, costs = bounds.batch, self.costs
         justified = self.proven.justified(sizes, sizes < bounds.most)
@@ -186,7 +186,7 @@ class BatchPolicy(WorkerIndexed, ABC):
         per_sample = np.exp(impute(costs.forecast))
         return water_fill(batch, costs.overhead(), per_sample, least=np.minimum(sizes, most), most=most)
 
-    def _most(self, batch: Batch, present: BoolArray) -> FloatArray:
+    def _most(self, batch: GlobalBatch, present: BoolArray) -> FloatArray:
         """Return the largest batch for each worker. The limits are lifted if the global batch does not fit in them."""
         workers = present.sum(axis=-1, keepdims=True)
         share = batch.total / workers
@@ -201,19 +201,19 @@ class BatchPolicy(WorkerIndexed, ABC):
         return np.where(fits, limit, present * batch.total)
 
 
-class Equal(BatchPolicy):
+class EqualPolicy(BatchPolicy):
     """Equal local batches, whatever was measured. The remainder goes to those that have had the fewest samples."""
 
-    def choose(self, bounds: Bounds) -> IntArray:
+    def choose(self, bounds: BatchBounds) -> IntArray:
         share, remainder = np.divmod(bounds.batch.total, bounds.present.sum(axis=-1, keepdims=True))
         gets_more = rank(np.where(bounds.present, self.surplus, np.inf)) < remainder
         sizes: IntArray = bounds.present * (share + gets_more)
         return sizes
 
 
-class WaterFill(BatchPolicy):
+class WaterFillPolicy(BatchPolicy):
     """Local batches with which all workers finish together if their costs stay as estimated."""
 
-    def choose(self, bounds: Bounds) -> IntArray:
+    def choose(self, bounds: BatchBounds) -> IntArray:
         per_sample = np.exp(impute(self.costs.log_cost))
         return water_fill(bounds.batch, self.costs.overhead(), per_sample, least=bounds.least, most=bounds.most)

@@ -15,7 +15,7 @@ _BISECTIONS = 18  # enough to find the level within 0.02 %, even if the costs sp
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class GlobalBatch:
     """A global batch, and how a worker computes its part of it.
 
     Attributes:
@@ -39,7 +39,7 @@ class Batch:
 
 
 def water_fill(
-    batch: Batch,
+    batch: GlobalBatch,
     overhead: FloatArray,
     per_sample: FloatArray,
     *,

@@ -167,7 +167,8 @@ class JobVerification:
         from hydra_node.runner import ray_workers
 
         worker_bytes = await asyncio.to_thread(sandbox.counted_bytes)
-        count = min(stretch_count, await asyncio.to_thread(ray_workers.capacity, certified.spec, worker_bytes))
+        possible = await asyncio.to_thread(ray_workers.count_possible_workers, certified.spec, worker_bytes)
+        count = min(stretch_count, possible)
         text = f"replaying {stretch_count} stretches between checkpoints, {count} at a time on the Ray cluster"
         self._tell(Topic.REPLAY_PLANNED, text, stretches=stretch_count, workers=count)
         self.report(Busy("waiting for the Ray cluster"))
@@ -224,7 +225,7 @@ class JobVerification:
     async def _accuse(self, host: Host, false_step: FalseCertifiedStep, state: TrainState) -> None:
         """Accuse a step, and serve the evidence until a final round has judged it."""
         tag = f"verify/{self.number}/evidence"
-        cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.charge, state, tag)
+        cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.accused_part, state, tag)
         accused = await asyncio.to_thread(self._send_accusation, cid)
         text = f"accusation {accused.number} by {accused.accuser} names this step; serving it until it is judged"
         self._tell(Topic.ACCUSED, text, number=accused.number, cid=cid, bond_wei=accused.bond)

@@ -32,10 +32,10 @@ from hydra_node.protocol.jobs.segments import (
 from hydra_node.runner.replay import Offense, false_sample_counts, replay, replay_contribution, sampler_after
 
 _LENGTH_BYTES = 8
-_MAX_CHARGE_BYTES = 2 * MAX_STEP_BYTES  # a step of the largest size leaves room to name its contributors again
+_MAX_HEADER_BYTES = 2 * MAX_STEP_BYTES  # a step of the largest size leaves room to name its contributors again
 
 
-class Charge(msgspec.Struct, frozen=True):
+class AccusedPart(msgspec.Struct, frozen=True):
     """What an accusation says is false. Voters replay nothing else, so the rest of the step cannot shield a culprit.
 
     Attributes:
@@ -48,7 +48,7 @@ class Charge(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, step: SignedStep, culprits: Mapping[str, Offense]) -> Self:
-        """Return the narrowest charge that convicts `culprits`, given by peer. A false sum needs the whole step."""
+        """Return the smallest part that convicts `culprits`, given by peer. A false sum needs the whole step."""
         if Offense.SUM in culprits.values():
             return cls(step)
         return cls(step, frozenset(culprits))
@@ -70,7 +70,7 @@ class Judgment:
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class AccusationContext:
     """An accusation, with what the chain said about the job when it was made.
 
     Attributes:
@@ -93,14 +93,14 @@ class Case:
         return cls(accused.cid, swarms, dict(enrollment.wallets), enrollment.slashed)
 
 
-def evidence_limit(spec: TrainingSpec) -> int:
+def max_evidence_bytes(spec: TrainingSpec) -> int:
     """Return the most bytes that an accusation's file may have."""
-    return _LENGTH_BYTES + _MAX_CHARGE_BYTES + max_state_bytes(spec)
+    return _LENGTH_BYTES + _MAX_HEADER_BYTES + max_state_bytes(spec)
 
 
-def encode_evidence(charge: Charge, state: TrainState) -> list[memoryview]:
+def encode_evidence(accused_part: AccusedPart, state: TrainState) -> list[memoryview]:
     """Return the consecutive parts of the file from which anyone can replay a step. They alias `state`."""
-    header = msgspec.msgpack.encode(charge, order="deterministic")
+    header = msgspec.msgpack.encode(accused_part, order="deterministic")
     return [memoryview(len(header).to_bytes(_LENGTH_BYTES) + header), *state.buffers()]
 
 
@@ -108,12 +108,12 @@ def read_step(file: Path) -> SignedStep:
     """Return only the step in a file of evidence that this machine has written. Blocking."""
     with file.open("rb") as opened:
         header_bytes = int.from_bytes(opened.read(_LENGTH_BYTES))
-        return decode_canonical(opened.read(header_bytes), Charge).step
+        return decode_canonical(opened.read(header_bytes), AccusedPart).step
 
 
-def publish_evidence(ipfs: IpfsClient, charge: Charge, state: TrainState, tag: str) -> str:
+def publish_evidence(ipfs: IpfsClient, accused_part: AccusedPart, state: TrainState, tag: str) -> str:
     """Store the file that proves a step false, keep it as `{tag}/evidence/{cid}`, and return its CID. Blocking."""
-    return store_evidence(ipfs, encode_evidence(charge, state), f"{tag}/evidence")
+    return store_evidence(ipfs, encode_evidence(accused_part, state), f"{tag}/evidence")
 
 
 def may_accuse(client: ChainClient, job_id: int, cid: str) -> bool:
@@ -144,19 +144,19 @@ def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | 
     return client.training.accuse(job_id, role, cid).event(Accused)
 
 
-def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> Judgment:
+def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: AccusationContext) -> Judgment:
     """Replay what is accused. Every machine that has the file reaches the same judgment. Blocking.
 
     Raises:
         StorageError: No peer provides the file, or the local store failed.
     """
     try:
-        charge, state = parse_evidence(read_evidence(ipfs, case.cid, evidence_limit(job.spec)), model)
-        step = charge.step
+        accused_part, state = parse_evidence(read_evidence(ipfs, case.cid, max_evidence_bytes(job.spec)), model)
+        step = accused_part.step
         check_signed(step, case.swarms, case.wallets, model.size)
         sampler_after(job.spec, state, step.record)  # bounds the work
         slashed = {peer for peer, wallet in case.wallets.items() if wallet in case.slashed}
-        found = _find_culprits(job, model, charge, state, slashed)
+        found = _find_culprits(job, model, accused_part, state, slashed)
     except (InvalidEvidenceError, InvalidStepError):
         return Judgment()
     offenses = {case.wallets[peer]: offense for peer, offense in found.items()}
@@ -166,20 +166,20 @@ def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> J
 
 
 def _find_culprits(
-    job: TrainingJob, model: Model, charge: Charge, state: TrainState, slashed: Collection[str]
+    job: TrainingJob, model: Model, accused_part: AccusedPart, state: TrainState, slashed: Collection[str]
 ) -> dict[str, Offense]:
     """Return each culprit's offense by peer. A wrong number of samples convicts without a replay."""
-    record = charge.step.record
+    record = accused_part.step.record
     miscounted = false_sample_counts(record)
-    if not charge.contributors:
+    if not accused_part.contributors:
         # A peer that has nothing left to lose must not stand in for the other culprits.
         if miscounted.keys() - slashed:
             return miscounted
-        return replay(model, job.samples, state, charge.step).culprits
+        return replay(model, job.samples, state, accused_part.step).culprits
 
     culprits = {}
     for peer, samples in zip(record.contributors, record.samples, strict=True):
-        if peer not in charge.contributors:
+        if peer not in accused_part.contributors:
             continue
         if peer in miscounted:
             culprits[peer] = miscounted[peer]
@@ -188,13 +188,13 @@ def _find_culprits(
     return culprits
 
 
-def parse_evidence(data: bytes, model: Model) -> tuple[Charge, TrainState]:
+def parse_evidence(data: bytes, model: Model) -> tuple[AccusedPart, TrainState]:
     """Decode the output of `encode_evidence`. Raises InvalidEvidenceError."""
     header_bytes = int.from_bytes(data[:_LENGTH_BYTES])
-    if header_bytes > _MAX_CHARGE_BYTES:
+    if header_bytes > _MAX_HEADER_BYTES:
         raise InvalidEvidenceError(f"the accused step has {header_bytes:,} bytes")
     body = memoryview(data)[_LENGTH_BYTES:]
-    charge = decode_canonical(body[:header_bytes], Charge)
+    accused_part = decode_canonical(body[:header_bytes], AccusedPart)
     serialized = body[header_bytes:]
     try:
         state = TrainState.from_bytes(model.program, serialized)
@@ -203,4 +203,4 @@ def parse_evidence(data: bytes, model: Model) -> tuple[Charge, TrainState]:
     state_header = state.buffers()[0]
     if serialized[: len(state_header)] != state_header:  # as in `decode_canonical`
         raise InvalidEvidenceError("the accused state is not encoded canonically")
-    return charge, state
+    return accused_part, state

@@ -21,7 +21,7 @@ GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
 _INPUT_TAG = re.compile("training/([0-9]+)/")
 
 
-class Inputs(NamedTuple):
+class StoredInputs(NamedTuple):
     """A job's program and dataset, which have `nbytes` bytes together."""
 
     program: Cid
@@ -63,7 +63,7 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
                 store.unpin(pin)
 
 
-def require_room(store: BlockStore, needed: int, inputs: Inputs | None = None) -> None:
+def require_room(store: BlockStore, needed: int, inputs: StoredInputs | None = None) -> None:
     """Make room for `needed` bytes on the disk and within the quota, by collecting garbage if necessary. Blocking.
 
     Args:
@@ -81,7 +81,7 @@ def require_room(store: BlockStore, needed: int, inputs: Inputs | None = None) -
         _check_room(store, needed, inputs)
 
 
-def _check_room(store: BlockStore, needed: int, inputs: Inputs | None) -> None:
+def _check_room(store: BlockStore, needed: int, inputs: StoredInputs | None) -> None:
     if inputs is not None:
         needed -= inputs.nbytes - inputs.missing_bytes(store)
     free = shutil.disk_usage(store.directory).free

@@ -267,12 +267,12 @@ class _Request(msgspec.Struct, frozen=True):
     offset: _Count = 0
 
 
-def protocol_of(swarm: bytes) -> str:
+def journal_protocol(swarm: bytes) -> str:
     """Return the name of a job's journal protocol, given `swarm_id` for its launch 0."""
     return f"journal/1/{swarm.hex()}"
 
 
-def step_limit(spec: TrainingSpec) -> int:
+def max_step_file_bytes(spec: TrainingSpec) -> int:
     """Return the most bytes that the file of a step may have."""
     return MAX_STEP_BYTES + vector_format(spec).width
 
@@ -427,8 +427,8 @@ class PeerJournals:
         is_wanted: Callable[[], bool] = lambda: True,
     ) -> AsyncGenerator[T, None]:
         """Like `offers`, for one step. A peer that only claims to have it costs about the time of two transfers."""
-        patience = 2 * step_limit(self._spec) / HOME_LINK_SPEED
-        parallel = max(MAX_PARALLEL, PARALLEL_STEP_BYTES // step_limit(self._spec))
+        patience = 2 * max_step_file_bytes(self._spec) / HOME_LINK_SPEED
+        parallel = max(MAX_PARALLEL, PARALLEL_STEP_BYTES // max_step_file_bytes(self._spec))
         return self.offers(has_it, fetch, patience, is_wanted, parallel)
 
     def _rank(self, has_it: Callable[[JournalStatus], bool], asked: Collection[str]) -> list[str]:
@@ -462,7 +462,7 @@ class PeerJournals:
             UnavailableError: The peer did not deliver.
             InvalidStepError: It delivered something else.
         """
-        data = await self.read(peer, step_file(step), step_limit(self._spec))
+        data = await self.read(peer, step_file(step), max_step_file_bytes(self._spec))
         entry = await asyncio.to_thread(parse_entry, data)
         if certified and records.digest(entry.record) != certified:
             raise InvalidStepError(f"step {step} is not the certified one")
@@ -531,7 +531,7 @@ class PeerJournals:
                 elif base:
                     await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
                 for each in range(base, step):
-                    await self._copy(peer, step_file(each), step_limit(self._spec), copy)
+                    await self._copy(peer, step_file(each), max_step_file_bytes(self._spec), copy)
                 return await use(peer, copy)
 
         journal.folder.mkdir(parents=True, exist_ok=True)

@@ -29,7 +29,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.verification import Advance, CertifiedJob, ReplayTask
+from hydra_node.runner.verification import CertifiedJob, ReplayTask, ReplayWorker
 from hydra_node.system.memory import MEMORY_SHARE
 
 BUNDLE_BYTES = 16 << 20
@@ -69,7 +69,7 @@ class SharedInputs:
         return cls(bundles, places)
 
 
-def capacity(spec: TrainingSpec, worker_bytes: int) -> int:
+def count_possible_workers(spec: TrainingSpec, worker_bytes: int) -> int:
     """Return how many workers of one CPU and `worker_bytes` can run. Blocking; raises HydraError if none can."""
     nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
     workers = sum(int(min(node.get("CPU", 0), node.get("memory", 0) // worker_bytes)) for node in nodes)
@@ -85,7 +85,7 @@ def capacity(spec: TrainingSpec, worker_bytes: int) -> int:
 
 
 @contextlib.asynccontextmanager
-async def ray_worker(certified: CertifiedJob, inputs: SharedInputs, worker_bytes: int) -> AsyncIterator[Advance]:
+async def ray_worker(certified: CertifiedJob, inputs: SharedInputs, worker_bytes: int) -> AsyncIterator[ReplayWorker]:
     """Run a worker on the cluster, reserving one CPU and `worker_bytes` of memory. See `StartWorker`."""
     # The second thread answers pings while the first replays.
     actor: Any = ray.remote(ReplayActor).options(num_cpus=1, memory=worker_bytes, max_concurrency=2).remote()

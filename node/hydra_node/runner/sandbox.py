@@ -80,7 +80,7 @@ def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> Ca
 
 
 @dataclass
-class Allowance:
+class ResourceBudget:
     """The CPU time and memory that one sandbox process may use for gradients.
 
     A margin for each call would let a job with short calls be arbitrarily slow. They therefore share one `reserve`.
@@ -160,13 +160,13 @@ class JobSandbox:
     """
 
     def __init__(self, *, extra_seconds: float = 0.0) -> None:
-        self._extra_seconds = extra_seconds  # see `Allowance`
+        self._extra_seconds = extra_seconds  # see `ResourceBudget`
         self.cpu_seconds = 0.0
         self.is_closed = False
         self._job: _Job | None = None
         self._reach = DeviceAccess.CPU
         self._child: SandboxProcess | None = None
-        self._allowance: Allowance | None = None  # set once the child has loaded the job
+        self._budget: ResourceBudget | None = None  # set once the child has loaded the job
         self._turn = threading.RLock()
         self._starting = threading.Lock()
 
@@ -198,7 +198,7 @@ class JobSandbox:
                 blocks = BlockService(ipfs, max_bytes=max_stored_bytes(size, roots=2))
                 blocks.allow(spec.program, spec.dataset)
                 self._job = _Job(blocks, spec, size, worker)
-            summary = self._retry(lambda _job, allowance: allowance.summary)
+            summary = self._retry(lambda _job, budget: budget.summary)
         program = _SandboxedProgram(spec, summary.manifest, summary.operations, self)
         train, _ = LazySamples(summary.samples, self._read_samples).split(spec)
         return _SandboxedModel(program, program.read_parameters(), worker.threads), train
@@ -206,21 +206,21 @@ class JobSandbox:
     def counted_bytes(self) -> int:
         """Return the memory that is counted for training or replaying the open job, on both sides of a sandbox."""
 
-        def count(job: _Job, allowance: Allowance) -> int:
+        def count(job: _Job, budget: ResourceBudget) -> int:
             state_bytes = profiler.state_bytes(job.spec, profiler.TRAINER_VECTORS)
-            return state_bytes + allowance.summary.working_bytes + profiler.TRAINER_RUNTIME_BYTES
+            return state_bytes + budget.summary.working_bytes + profiler.TRAINER_RUNTIME_BYTES
 
         return self._retry(count)
 
     def read(self, call: partial[T], samples: int = 0) -> T:
         """Call a function in the child that reads the open job's files, or some of its `samples`."""
-        return self._retry(lambda job, allowance: self._ask(call, _limits(job, allowance, samples)))
+        return self._retry(lambda job, budget: self._ask(call, _limits(job, budget, samples)))
 
     def convert(self, call: partial[T], memory: int) -> T:
         """Like `read`, for a function that briefly takes `memory` more bytes."""
 
-        def attempt(job: _Job, allowance: Allowance) -> T:
-            usual = _limits(job, allowance)
+        def attempt(job: _Job, budget: ResourceBudget) -> T:
+            usual = _limits(job, budget)
             limits = usual._replace(memory=usual.memory + memory)
             result = self._ask(call, limits)
             self._ask(partial(allocator.release_freed_memory), limits)
@@ -231,14 +231,14 @@ class JobSandbox:
     def compute(self, call: partial[T], buckets: Sequence[int]) -> T:
         """Call a function of `sandboxed` that runs the gradient graph of each of the `buckets`."""
 
-        def attempt(job: _Job, allowance: Allowance) -> T:
+        def attempt(job: _Job, budget: ResourceBudget) -> T:
             child = self._running_child()
             started = child.cpu_time.user
             # Charging the overdraft afterwards also catches calls that end between two checks of the limits.
-            seconds = max(1.0, allowance.seconds(buckets))
-            result = self._ask(call, _limits(job, allowance)._replace(seconds=seconds))
-            allowance.charge(buckets, child.cpu_time.user - started)
-            if allowance.reserve < 0:
+            seconds = max(1.0, budget.seconds(buckets))
+            result = self._ask(call, _limits(job, budget)._replace(seconds=seconds))
+            budget.charge(buckets, child.cpu_time.user - started)
+            if budget.reserve < 0:
                 raise LimitExceededError(f"its gradients took over {TIME_TOLERANCE} times their counted CPU time")
             return result
 
@@ -262,7 +262,7 @@ class JobSandbox:
     def _read_samples(self, indices: Indices) -> Samples:
         return self.read(partial(sandboxed.read_samples, indices), len(indices))
 
-    def _retry(self, attempt: Callable[[_Job, Allowance], T]) -> T:
+    def _retry(self, attempt: Callable[[_Job, ResourceBudget], T]) -> T:
         """Repeat an attempt in new children, until it succeeds or the job is to blame."""
         crashes = 0
         with self._turn:
@@ -270,8 +270,8 @@ class JobSandbox:
             assert job is not None, "the job must be opened first"
             while True:
                 try:
-                    self._allowance = self._allowance or self._load(job)
-                    return attempt(job, self._allowance)
+                    self._budget = self._budget or self._load(job)
+                    return attempt(job, self._budget)
                 except LimitExceededError as error:
                     self._kill()
                     if job.has_overrun:
@@ -302,7 +302,7 @@ class JobSandbox:
         finally:
             self._kill()
 
-    def _load(self, job: _Job) -> Allowance:
+    def _load(self, job: _Job) -> ResourceBudget:
         worker = replace(job.worker, device=CPU, threads=1) if job.is_on_fallback else job.worker
         self._kill()  # a child from a failed attempt may be confined for another device
         self._reach = DeviceAccess.of(worker.device)
@@ -314,13 +314,13 @@ class JobSandbox:
         free_bytes = profiler.check_memory(job.spec, memory_limit, job.vectors, summary.working_bytes)
         job.vectors = 0
 
-        allowance = Allowance(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)
-        limits = _limits(job, allowance)
+        budget = ResourceBudget(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)
+        limits = _limits(job, budget)
         if worker.device != CPU:
             limits = limits._replace(seconds=limits.seconds + COMPILE_SECONDS)
         spare_bytes = spare_memory(worker.threads, free_bytes)
         self._ask(partial(sandboxed.load_weights, worker.device, worker.threads, worker.cpu_limit, spare_bytes), limits)
-        return allowance
+        return budget
 
     def _serve(self, query: bytes) -> bytes:
         assert self._job is not None, "a child asks for nothing before it opens the job"
@@ -339,7 +339,7 @@ class JobSandbox:
             if self.is_closed:
                 raise CancelledError from None
             raise
-        if self._allowance is not None:
+        if self._budget is not None:
             self.cpu_seconds += child.cpu_time.total - started
         if isinstance(outcome, wire.Raised):
             raise outcome.error()
@@ -357,15 +357,15 @@ class JobSandbox:
     def _kill(self) -> None:
         if self._child is not None:
             self._child.kill()
-        self._child = self._allowance = None
+        self._child = self._budget = None
 
 
-def _limits(job: _Job, allowance: Allowance | None = None, samples: int = 0) -> CallLimits:
-    """Return the limits for reading. With an `allowance`, the child holds the model too."""
+def _limits(job: _Job, budget: ResourceBudget | None = None, samples: int = 0) -> CallLimits:
+    """Return the limits for reading. With an `budget`, the child holds the model too."""
     limits = reading_limits(job.spec, job.input_bytes, samples)
-    if allowance is None:
+    if budget is None:
         return limits  # the owner's limit may be too low for any job, which `check_memory` will say
-    memory = limits.memory + allowance.memory
+    memory = limits.memory + budget.memory
     if job.worker.memory_limit is not None:
         # The dataset's cache is not counted, and must not make an honest job that barely fits look like a runaway.
         memory = min(memory, job.worker.memory_limit + CACHE_BYTES)

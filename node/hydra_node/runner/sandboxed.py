@@ -66,7 +66,7 @@ def open_job(spec: TrainingSpec) -> JobSummary:
     """Parse and check a job's graphs and its first sample, without allocating any tensor. Raises HydraError."""
     ipfs = PipedClient()
     program = _kept.program = open_program(ipfs, spec)
-    with using_the_disk():
+    with report_disk_errors():
         _kept.samples = open_samples(ipfs, program)
     operations = {bucket: program.gradient_operations(bucket) for bucket in program.graphs}
     return JobSummary(program.manifest, operations, profiler.working_bytes(program), len(_kept.samples))
@@ -74,7 +74,7 @@ def open_job(spec: TrainingSpec) -> JobSummary:
 
 def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int) -> None:
     """Load the frozen weights, and set how gradients are computed. See `WorkerOptions` and `FlatModel`."""
-    with using_the_disk():
+    with report_disk_errors():
         _kept.executor = load_executor(_kept.program, device, threads)
     _kept.threads = threads
     _kept.cpu_limit = cpu_limit
@@ -98,7 +98,7 @@ def read_parameters() -> Vector:
 
 def read_samples(indices: Indices) -> Samples:
     """Decode and check some rows of the dataset."""
-    with using_the_disk():
+    with report_disk_errors():
         return _kept.samples.take(indices)
 
 
@@ -126,7 +126,7 @@ def _throttled_model(parameters: Vector) -> FlatModel:
 
 
 @contextlib.contextmanager
-def using_the_disk() -> Iterator[None]:
+def report_disk_errors() -> Iterator[None]:
     """Report a full disk as an ordinary error. As a crash, it would be blamed on the job."""
     try:
         yield

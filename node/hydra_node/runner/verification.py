@@ -38,7 +38,7 @@ from hydra_node.protocol.jobs.segments import (
     fetch_segment,
     read_evidence,
 )
-from hydra_node.runner.accusations import Charge
+from hydra_node.runner.accusations import AccusedPart
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.replay import Offense, replay, sampler_after
 from hydra_node.runner.sandbox import JobSandbox
@@ -48,9 +48,9 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class FalseCertifiedStep:
-    """The `charge` against a certified step that a replay refutes, and the offense of each culprit by wallet."""
+    """The `accused_part` against a certified step that a replay refutes, and the offense of each culprit by wallet."""
 
-    charge: Charge
+    accused_part: AccusedPart
     culprits: Mapping[str, Offense]
 
 
@@ -86,7 +86,7 @@ class ReplayTask:
             verdict = replay(model, samples, state, step)
             if verdict.culprits:
                 culprits = {self.wallets[peer]: offense for peer, offense in verdict.culprits.items()}
-                return FalseCertifiedStep(Charge.of(step, verdict.culprits), culprits)
+                return FalseCertifiedStep(AccusedPart.of(step, verdict.culprits), culprits)
             assert verdict.result is not None
             state.apply(verdict.result, sampler_after(self.spec, state, step.record))
             if time.monotonic() >= deadline:
@@ -193,11 +193,11 @@ SAVE_SECONDS = 30.0
 SAVE_COST_RATIO = 10  # the lowest ratio of the time spent replaying to the time spent saving
 MAX_STARTS = 3  # of a worker that keeps failing
 
-Advance = Callable[[TrainState, ReplayTask], Awaitable[TrainState]]
+ReplayWorker = Callable[[TrainState, ReplayTask], Awaitable[TrainState]]
 """Has a worker replay a task from a state, which stays unchanged. Returns the state reached, or raises HydraError."""
 
 
-StartWorker = Callable[[], contextlib.AbstractAsyncContextManager[Advance]]
+StartWorker = Callable[[], contextlib.AbstractAsyncContextManager[ReplayWorker]]
 """Starts a worker, which runs until the context ends. Raises HydraError."""
 
 
@@ -312,7 +312,7 @@ class StretchReplay:
             _log.warning("no worker is left, so this machine replays the remaining steps")
         await self._take_stretches(None)
 
-    async def _take_stretches(self, worker: Advance | None) -> None:
+    async def _take_stretches(self, worker: ReplayWorker | None) -> None:
         """Replay the earliest free stretch on a worker, or else in the verifier's own sandbox, until canceled."""
         while True:
             async with self._changed:
@@ -331,7 +331,7 @@ class StretchReplay:
                 async with self._changed:
                     self._changed.notify_all()
 
-    async def _replay(self, stretch: Stretch, worker: Advance | None) -> None:
+    async def _replay(self, stretch: Stretch, worker: ReplayWorker | None) -> None:
         if stretch.file is not None:
             loaded = await asyncio.to_thread(self.certified.read_state, stretch.file, stretch.step)
             stretch.file = None
@@ -348,7 +348,7 @@ class StretchReplay:
         await self._save(stretch, stretch.state)
         self._end(stretch)
 
-    async def _run_task(self, stretch: Stretch, state: TrainState, worker: Advance | None) -> None:
+    async def _run_task(self, stretch: Stretch, state: TrainState, worker: ReplayWorker | None) -> None:
         """Advance a stretch from its `state` for some seconds. Raises _WorkerFailedError only after doing so."""
         seconds = max(TASK_SECONDS, max_state_bytes(self.certified.spec) / STATE_BYTES_PER_SECOND)
         if not self._save_at:  # save after one step, so that a full disk shows before hours are spent
@@ -374,7 +374,7 @@ class StretchReplay:
         if worker_error is not None and stretch.failure is None:
             raise _WorkerFailedError(worker_error.what) from worker_error
 
-    async def _delegate(self, worker: Advance, state: TrainState, task: ReplayTask) -> TrainState:
+    async def _delegate(self, worker: ReplayWorker, state: TrainState, task: ReplayTask) -> TrainState:
         """Return the later, certified state that a worker reaches. Raises HydraError if it reaches none."""
         reached = await worker(state, task)
         if not 0 < reached.step - state.step <= len(task.steps):

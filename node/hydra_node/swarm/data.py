@@ -29,7 +29,7 @@ _WORKER_OPTIONS = ("num_workers", "worker_init_fn", "multiprocessing_context", "
 Collate = Callable[[list[Any]], Any]
 
 
-class PrivateRandom:
+class FixedRandomState:
     """A context in which the global generators continue a fixed sequence. The user's sequence resumes afterwards."""
 
     def __init__(self) -> None:
@@ -143,7 +143,7 @@ class BatchSource:
 
     def _digest(self) -> str:
         size = len(self._dataset)
-        with PrivateRandom():
+        with FixedRandomState():
             samples = (self._dataset[index] for index in range(0, size, math.ceil(size / COMPARED_SAMPLES)))
             return blake3(repr([[*map(_summarize, _leaves(each))] for each in samples]).encode()).hexdigest()
 

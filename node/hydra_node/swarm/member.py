@@ -24,7 +24,7 @@ from hydra_node.swarm.dry_run import DryRun, LossObserver
 from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.model import MONITOR, LoopModel
-from hydra_node.swarm.network import NetworkThread, Setup, shorten
+from hydra_node.swarm.network import MemberSetup, NetworkThread, shorten
 from hydra_node.swarm.update import NO_SCALER, Stateful, UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 from hydra_node.system import allocator
@@ -322,7 +322,7 @@ class Swarm:
         self._dry_run = None
         self._has_started = True
 
-        setup = Setup(shorten(self.job.describe() | data | model.describe()), shorten(model.describe_start()))
+        setup = MemberSetup(shorten(self.job.describe() | data | model.describe()), shorten(model.describe_start()))
         self._workload = LoopWorkload(model, self._network.peer_id, self._network.senders)
         self._network.train(self._workload, setup)
 

@@ -3,7 +3,7 @@
 Every member steps its own torch optimizer with the same gradient, as under DistributedDataParallel. Buffers, such as
 BatchNorm's statistics, change in the forward pass: each member sends its change, undoes it, and applies the mean.
 
-One all-reduce carries a single vector, whose `Parts` are the gradient and everything else that members must agree on
+One all-reduce carries one vector, whose `VectorParts` are the gradient and everything else that members must agree on
 after the step.
 """
 
@@ -29,7 +29,7 @@ from hydra_node.swarm.update import UpdateRule
 _MIN_SPACED_LIMIT = 2**24
 
 
-class Parts(NamedTuple):
+class VectorParts(NamedTuple):
     """Views of one vector. Each is a sum over micro-batches, divided by the number of samples."""
 
     gradient: Vector  # times its weight
@@ -46,7 +46,7 @@ class Parts(NamedTuple):
 
 
 class VectorLayout:
-    """The positions of the `Parts`, given the number of `elements`, `parameters`, `metrics` and elements of `buffers`.
+    """The positions of the parts, given the number of `elements`, `parameters`, `metrics` and elements of `buffers`.
 
     With a `lossy` codec, each value outside the gradient has a quantization block to itself. It then keeps its sign and
     is accurate to 2%, whatever the size of its neighbors.
@@ -67,9 +67,9 @@ class VectorLayout:
     def zeros(self) -> Vector:
         return np.zeros(self.size, np.float32)
 
-    def split(self, vector: Vector) -> Parts:
+    def split(self, vector: Vector) -> VectorParts:
         """Return views of a vector of `size` elements."""
-        return Parts(vector[: self._elements], *np.split(vector[self._start :: self._stride], self._ends[:-1]))
+        return VectorParts(vector[: self._elements], *np.split(vector[self._start :: self._stride], self._ends[:-1]))
 
 
 MONITOR = "monitor"
@@ -153,7 +153,7 @@ class LoopModel:
                 remedy="pass all optimizers to swarm.step, and do the rest in optimizer.register_step_post_hook",
             )
 
-    def add_gradients(self, parts: Parts, factor: float) -> None:
+    def add_gradients(self, parts: VectorParts, factor: float) -> None:
         """Add `factor` times the parameters' gradients to `parts`."""
         for index, (parameter, part) in enumerate(_paired(self._parameters, parts.gradient)):
             if parameter.grad is not None:
@@ -170,7 +170,7 @@ class LoopModel:
         for (module, name), value in zip(self._places, self._buffers, strict=True):
             module.get_buffer(name).copy_(value)
 
-    def add_status(self, parts: Parts) -> None:
+    def add_status(self, parts: VectorParts) -> None:
         """Complete the `parts` of the member's contribution, and undo the changes to the buffers."""
         parts.share[:] = 1
         parts.learning_rate[:] = self.rule.learning_rate
@@ -307,7 +307,7 @@ class LoopModel:
         self._expected_settings = self.rule.settings()
         self._expected_checksums = self._checksums()
 
-    def _check_agreement(self, parts: Parts) -> None:
+    def _check_agreement(self, parts: VectorParts) -> None:
         if ((parts.trainable > 0) & (parts.frozen > 0)).any():
             raise SetupMismatchError(
                 f"the members disagree on which parameters are frozen in step {self.steps}",
@@ -320,7 +320,7 @@ class LoopModel:
                 f"the members have different learning rates in step {self.steps}", remedy="use one schedule on all"
             )
 
-    def _set_gradients(self, parts: Parts) -> None:
+    def _set_gradients(self, parts: VectorParts) -> None:
         for index, (parameter, part) in enumerate(_paired(self._parameters, parts.gradient)):
             if parts.has_gradient[index] > 0:
                 # Fused optimizers need gradients in the memory format of their parameters.

@@ -44,7 +44,7 @@ REQUEST_SECONDS = 2.0
 _SHOWN = 200
 
 
-class Setup(msgspec.Struct, frozen=True):
+class MemberSetup(msgspec.Struct, frozen=True):
     """Descriptions by name. All members must agree on `shared`, and those that start a swarm on `initial` too."""
 
     shared: dict[str, str]
@@ -56,7 +56,7 @@ class Setup(msgspec.Struct, frozen=True):
         """Return an identifier that keeps members with other setups out, even if they have not noticed yet."""
         return hashlib.sha256(secret + msgspec.json.encode(self.shared, order="sorted")).digest()
 
-    def check(self, theirs: "Setup", owner: str) -> None:
+    def check(self, theirs: "MemberSetup", owner: str) -> None:
         """Raise SetupMismatchError, with the names of the differences, unless `theirs` agrees."""
         here, there = (each.shared if theirs.in_swarm else each.shared | each.initial for each in (self, theirs))
         names = [name for name in here | there if here.get(name) != there.get(name)]
@@ -71,7 +71,7 @@ class Setup(msgspec.Struct, frozen=True):
 class SetupCheck:
     """Answers with this member's `setup`, and asks the other holders of the `secret` for theirs until `in_swarm`."""
 
-    def __init__(self, node: PeerNode, secret: bytes, setup: Setup, in_swarm: Callable[[], bool]) -> None:
+    def __init__(self, node: PeerNode, secret: bytes, setup: MemberSetup, in_swarm: Callable[[], bool]) -> None:
         self._node = node
         self._setup = setup
         self._in_swarm = in_swarm
@@ -104,10 +104,10 @@ class SetupCheck:
             await asyncio.sleep(POLL_SECONDS)
             await self.compare()
 
-    async def _ask(self, peer: PeerId) -> Setup | None:
+    async def _ask(self, peer: PeerId) -> MemberSetup | None:
         try:
             response = await self._node.request(peer, self._rendezvous.protocol, timeout=REQUEST_SECONDS)
-            return msgspec.json.decode(response.body, type=Setup)
+            return msgspec.json.decode(response.body, type=MemberSetup)
         except (PeerError, msgspec.DecodeError, RecursionError):
             return None  # announcements outlive their peers
 
@@ -193,7 +193,7 @@ class NetworkThread:
         self._options = CollectiveOptions(min_members=members, codec=job.codec, clip_slack=0)
         self._until = 1 + job.steps - job.start_step  # step 0 broadcasts the initial parameters
         self._started: Future[None] = Future()
-        self._ready: Future[tuple[LoopWorkload, Setup]] = Future()
+        self._ready: Future[tuple[LoopWorkload, MemberSetup]] = Future()
         self._ended: Future[None] = Future()
         self._leaving: Future[None] = Future()
         self._thread = threading.Thread(target=self._run, name="swarm", daemon=True)
@@ -203,7 +203,7 @@ class NetworkThread:
         self._thread.start()
         self._started.result(START_TIMEOUT_SECONDS)
 
-    def train(self, workload: LoopWorkload, setup: Setup) -> None:
+    def train(self, workload: LoopWorkload, setup: MemberSetup) -> None:
         """Form or join the swarm."""
         self._ready.set_result((workload, setup))
 

@@ -91,7 +91,7 @@ class InvariantChecker:
         """Check log matching: past genesis, all logs of an epoch are prefixes of one log."""
         if log is None or log.height == 1:
             return
-        if self._heads.setdefault((log.view.epoch, log.height), log.head) != log.head:
+        if self._heads.setdefault((log.view.epoch, log.height), log.last_digest) != log.last_digest:
             self._fail(f"{name} has a conflicting log at height {log.height}")
 
     def _check_clipping(self, record: StepRecord) -> None:

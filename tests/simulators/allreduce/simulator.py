@@ -30,7 +30,7 @@ from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
-from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, rounding_key
+from hydra_node.allreduce.tensor.codec import CODECS, hash_slice, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
 from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, InvariantChecker, gradient, plan
@@ -311,7 +311,7 @@ class Simulator:
         if machine.index in self.schedule.oversized:
             vector *= OVERSIZE
         samples = sum(stop - start for start, stop in ranges)
-        sent = measure(quantize(vector, self._codec, rounding_key(step, ranges)), len(vector))
+        sent = hash_slice(quantize(vector, self._codec, rounding_key(step, ranges)), len(vector))
         work = (machine.member.context.incarnation, step, machine.digest(), ranges)
         self._invariants.contributed(machine.name, work, sent.values, honest=machine.name not in self.byzantine)
         contribution = Contribution(sent.values, samples, Telemetry(samples, 0.1))

@@ -8,10 +8,10 @@ import numpy as np
 
 from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.record import StepRecord, validly_signed
-from hydra_node.allreduce.reduction import unsigned_shards
+from hydra_node.allreduce.core.record import StepRecord, find_valid_signers
+from hydra_node.allreduce.reduction import find_unsigned_owners
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import measure
+from hydra_node.allreduce.tensor.codec import hash_slice
 from hydra_node.errors import HydraError
 from tests.simulators.allreduce.invariants import SIZE, BatchConstraints, gradient
 
@@ -55,10 +55,10 @@ def is_signed_for(state: State, entry: Entry) -> bool:
         state.constraints.after(record.ranges, record.contributors)
     except HydraError:
         return False
-    chunks = measure(vectors.from_bytes(entry.result), SIZE, norms=False).digests
+    chunks = hash_slice(vectors.from_bytes(entry.result), SIZE, norms=False).digests
     return (
-        validly_signed(record, VERIFIER.verify) == set(record.contributors)
-        and not unsigned_shards(record, chunks, VERIFIER.verify)
+        find_valid_signers(record, VERIFIER.verify) == set(record.contributors)
+        and not find_unsigned_owners(record, chunks, VERIFIER.verify)
         and record.has_assigned_samples()
         and record.is_clipped_correctly(CLIP_SLACK, max_norm=0)
     )

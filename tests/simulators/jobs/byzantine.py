@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import Commitment, Ranges, StepRecord
 from hydra_node.allreduce.reduction import sum_messages
-from hydra_node.allreduce.tensor.codec import measure
+from hydra_node.allreduce.tensor.codec import hash_slice
 from hydra_node.allreduce.tensor.vectors import Vector, raw, vector_digest
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs.certified_head import CertifiedHead
@@ -119,7 +119,7 @@ class Rival(ByzantineTrainer):
         keys = FakeKeys(author if accomplices else self.name)
         ranges = ((state.step * BATCH, (state.step + 1) * BATCH),)
         vector = gradient(state.parameters, state.step, ranges)
-        piece = measure(vector, SIZE)
+        piece = hash_slice(vector, SIZE)
         incarnation = template.incarnations[template.members.index(author)]
         work = (incarnation, ranges, BATCH, SIZE, piece.digests)
         norm = math.sqrt(sum(piece.norms))

@@ -17,7 +17,7 @@ from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
-from hydra_node.allreduce.tensor.codec import CODECS, measure
+from hydra_node.allreduce.tensor.codec import CODECS, hash_slice
 from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.protocol.jobs.certified_head import CertifiedHead
@@ -169,7 +169,7 @@ class Trainer(Node):
         """Hand a message to the member, if it belongs to the same swarm and its sender is admitted."""
         if self.session is None or self.session.launch != launch:
             return
-        if not self._is_banned(sender) or isinstance(message, msg.Vote | msg.Promise):
+        if not self._is_banned(sender) or isinstance(message, msg.RecordVote | msg.Promise):
             self._feed(self.session, ev.Received(sender, message))
 
     # driver
@@ -220,7 +220,7 @@ class Trainer(Node):
             case ev.RequestContribution(step, ranges) if state is not None:
                 vector, samples = self._compute(state, ranges), count_samples(ranges)
                 contribution = Contribution(vector, samples, Telemetry(samples, 0.1))
-                return ev.Contributed(step, ranges, contribution, measure(vector, SIZE), state.digest)
+                return ev.Contributed(step, ranges, contribution, hash_slice(vector, SIZE), state.digest)
             case ev.RequestSnapshot():
                 state = state or INITIAL_STATE  # a workload always has some state to copy
                 return ev.SnapshotTaken(state.step, raw(state.parameters))
@@ -238,7 +238,9 @@ class Trainer(Node):
         session.steps = state.step
         session.records[record.step] = committed.commit_proof.digest
         entry = Entry(record, committed.commit_proof, committed.result)
-        self.journal.steps[session.launch, record.step] = StoredStep(tuple(local_log.lineage[: record.view]), entry)
+        self.journal.steps[session.launch, record.step] = StoredStep(
+            tuple(local_log.view_entries[: record.view]), entry
+        )
         self.journal.states[state.digest] = state
         is_own = session.member.context.incarnation in record.incarnations
         if self.name in record.contributors and is_own and count_samples(record.ranges.get(self.name, ())):

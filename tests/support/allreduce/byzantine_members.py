@@ -14,16 +14,16 @@ from hydra_node.allreduce.core.record import Range
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.reduction import Reduction, sign_contribution
-from hydra_node.allreduce.tensor.codec import Piece, measure
+from hydra_node.allreduce.tensor.codec import VectorSlice, hash_slice
 
 
 def false_sum(first: int) -> type[Member]:
     """Halve the sums of the member's own shards, which every codec can represent and only a replay can tell."""
 
     class FalseSum(Slot):
-        def summed(self, work: Sum, total: Piece) -> None:
+        def summed(self, work: Sum, total: VectorSlice) -> None:
             if self.log.step >= first:
-                total = measure(total.values / np.float32(2), work.size)
+                total = hash_slice(total.values / np.float32(2), work.size)
             super().summed(work, total)
 
     return _member(slot=FalseSum)
@@ -38,7 +38,7 @@ def equivocate(first: int) -> type[Member]:
                 opposite = -signed.vector.values
                 work = Contribution(opposite, signed.commitment.samples, signed.telemetry, signed.commitment.attachment)
                 done = Contributed(
-                    signed.step, signed.ranges, work, measure(opposite, len(opposite)), signed.commitment.state
+                    signed.step, signed.ranges, work, hash_slice(opposite, len(opposite)), signed.commitment.state
                 )
                 signed = sign_contribution(self.context, done, wait_seconds=0.0, send_seconds=0.0)
             super()._send_shards(signed, owner, pieces)

@@ -75,7 +75,7 @@ class ScriptedJob:
 async def first_false_step(replay: verification.StretchReplay, workers: Sequence[StartWorker] = ()) -> int | None:
     """Run a replay on workers, check the state that it returns, and return the number of the false step, if any."""
     state, false_step = await replay.run(workers)
-    number = None if false_step is None else false_step.charge.step.record.step
+    number = None if false_step is None else false_step.accused_part.step.record.step
     assert state.step == (STEPS if number is None else number)
     assert replay.certified.is_certified(state)
     return number

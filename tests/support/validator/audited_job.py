@@ -134,7 +134,7 @@ class AuditedJob:
 
     async def accuse(self, name: str, step: SignedStep, state: TrainState) -> Accused:
         """Accuse a step, with a file that the sponsor's host serves."""
-        charge = accusations.Charge(step)
+        charge = accusations.AccusedPart(step)
         cid = await asyncio.to_thread(accusations.publish_evidence, self.host.ipfs, charge, state, "accused")
         return await self.accuse_file(name, cid)
 

@@ -20,7 +20,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import CODECS, measure
+from hydra_node.allreduce.tensor.codec import CODECS, hash_slice
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
@@ -124,7 +124,7 @@ class HostileView:
             "owners": (self.leader,),
             "ranges": ranges,
         }
-        self.send(msg.Plan(**fence, attempt=0, **plan))
+        self.send(msg.StepPlan(**fence, attempt=0, **plan))
 
     def certify(self, *, with_vote: bool = True, note: str = "") -> None:
         """Commit a step with the victim's latest gradient for it, if it is one of the attackers' state."""
@@ -169,7 +169,7 @@ class HostileView:
             state_digest=state.digest(),
             result_digest=vectors.vector_digest(result),
         )
-        message = sum_messages(made, measure(result, len(result)).digests)[self.leader]
+        message = sum_messages(made, hash_slice(result, len(result)).digests)[self.leader]
         return replace(made, sum_signatures=(self._keys[self.leader].sign(message),)), result
 
     def change_view(self, incarnation: int = 1, *, note: str = "", with_vote: bool = True) -> None:
@@ -182,8 +182,8 @@ class HostileView:
         if with_vote:
             self.send(msg.Accept(**fence))
         if with_vote and isinstance(made, StepRecord):
-            self.send(msg.Value(**fence, payload=measure(result, len(result))))
-        cast = [each.signature for _, each in self._take(msg.Vote) if each.digest == record.digest(made)]
+            self.send(msg.StagedResult(**fence, payload=hash_slice(result, len(result))))
+        cast = [each.signature for _, each in self._take(msg.RecordVote) if each.digest == record.digest(made)]
         entry = self._certified(made, self.attempt, {self.victim: cast[0]} if cast else {})
         self.position = self.position._replace(log=(*self.position.log, replace(entry, result=vectors.raw(result))))
 
@@ -194,7 +194,7 @@ class HostileView:
     def announce(self) -> None:
         """Send the victim the entries of the current branch from its height on."""
         log, height = self.position.log, self.member.log.height if self.member.log else 0
-        self.send(msg.Committed(height=len(log), payload=msg.pack_entries(log[height:])))
+        self.send(msg.CommittedEntries(height=len(log), payload=msg.pack_entries(log[height:])))
 
     def work(self, steps: int = 1) -> None:
         """Behave correctly for some steps."""

@@ -95,7 +95,7 @@ class RecordedJob:
         return str(self.ipfs.add(data))
 
     def accuse(self, step: SignedStep, state: TrainState, *contributors: str) -> events.Accused:
-        charge = accusations.Charge(step, frozenset(contributors))
+        charge = accusations.AccusedPart(step, frozenset(contributors))
         return self.accuse_file(accusations.publish_evidence(self.ipfs, charge, state, "accuser"))
 
     def accuse_file(self, cid: str, accuser: str = "accuser") -> events.Accused:
@@ -103,7 +103,9 @@ class RecordedJob:
         return self._emit(events.Accused, number=number, accuser=wallet_of(accuser), bond=250, cid=cid)
 
     def judge(self, accused: events.Accused) -> accusations.Judgment:
-        return accusations.judge(self.ipfs, self.job, self.model, accusations.Case.of(self.client, accused))
+        return accusations.judge(
+            self.ipfs, self.job, self.model, accusations.AccusationContext.of(self.client, accused)
+        )
 
     async def open_round(self, *, closing: bool = True) -> TrainingRound:
         number = len(self.history.find(events.RoundOpened)) + 1

@@ -19,7 +19,7 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import MembershipView, Ranges, Record, StepRecord, ViewRecord
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, rounding_key
+from hydra_node.allreduce.tensor.codec import CODECS, hash_slice, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
@@ -83,7 +83,7 @@ class Claim:
     norm: float | None = None
 
     def signed_norm(self) -> float:
-        return math.sqrt(sum(measure(self.vector, len(self.vector)).norms)) if self.norm is None else self.norm
+        return math.sqrt(sum(hash_slice(self.vector, len(self.vector)).norms)) if self.norm is None else self.norm
 
 
 Lie = Callable[[Claim], Claim]
@@ -195,7 +195,7 @@ class Swarm:
         result = quantize(result, CODECS[job.codec], rounding_key(before.step))
         for owner in false_sums:
             result[slice(*proposal.shards[owner])] *= np.float32(sum_factor)
-        messages = sum_messages(proposal, measure(result, len(result)).digests)
+        messages = sum_messages(proposal, hash_slice(result, len(result)).digests)
         signatures = tuple(self.keys[owner].sign(message) for owner, message in messages.items())
         self._last = structs.replace(proposal, result_digest=vectors.vector_digest(result), sum_signatures=signatures)
 

@@ -23,7 +23,7 @@ from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
-from hydra_node.allreduce.tensor.codec import CODECS, measure
+from hydra_node.allreduce.tensor.codec import CODECS, hash_slice
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
@@ -73,7 +73,7 @@ class Trainer:
         """Note a step that the workload is about to apply."""
         assert self.member.log is not None
         known = self.steps[-1].record.view if self.steps else 0
-        views = self.member.log.lineage[known : committed.record.view]
+        views = self.member.log.view_entries[known : committed.record.view]
         entry = Entry(committed.record, committed.commit_proof, memoryview(bytes(committed.result)))
         self.steps.append(Step(views, entry, copy.deepcopy(self.workload.training)))
 
@@ -87,7 +87,7 @@ async def run_action(workload: TrainingWorkload, action: Action) -> Event:
             if workload.training.step != step:
                 return ev.Tick()
             done = await workload.contribute(step, ranges)
-            measured = measure(done.vector, len(done.vector))
+            measured = hash_slice(done.vector, len(done.vector))
             return ev.Contributed(step, ranges, done, measured, workload.training.digest())
         case ev.Apply(committed):
             return ev.Applied(committed.step, await workload.apply(committed), workload.constraints)

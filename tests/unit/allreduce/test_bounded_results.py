@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.reduction import Reduction, SignedSum, sum_message
 from hydra_node.allreduce.tensor import bounds, vectors
-from hydra_node.allreduce.tensor.codec import BLOCK, CODECS, measure, quantize
+from hydra_node.allreduce.tensor.codec import BLOCK, CODECS, hash_slice, quantize
 from hydra_node.allreduce.tensor.sharding import ShardAssignment
 from hydra_node.compute.optim.optimizers import norm
 from tests.simulators.allreduce.schedule import Schedule
@@ -27,7 +27,7 @@ def lying_owner(factor: float, spared: str = "") -> type[Slot]:
     class LyingOwner(Slot):
         def _send_part(self, current: Reduction, owner: str, size: int, to: Iterable[str]) -> None:
             true = current.parts[owner]
-            total = measure(true.total.values * np.float32(factor), size)
+            total = hash_slice(true.total.values * np.float32(factor), size)
             start, _ = current.shard(owner, size)
             message = sum_message(self.context.swarm, current.plan.step, true.spec_id, start, total.digests)
             false = SignedSum(true.spec_id, total, self.context.keys.sign(message))
@@ -84,7 +84,7 @@ def test_a_leader_that_owns_everything_cannot_dictate_the_result(leader: type[Pr
 def test_a_true_sum_passes_even_if_its_terms_are_parallel_and_rounding_lengthens_it(codec: str, scale: float) -> None:
     spiky = np.full(64 * BLOCK, 0.07 * scale, np.float32)
     spiky[::BLOCK] = scale
-    norms = [measure(spiky, len(spiky)).norm] * 3
+    norms = [hash_slice(spiky, len(spiky)).norm] * 3
     for weights in ([1 / 3] * 3, [1e-45] * 3):
         total = np.empty_like(spiky)
         vectors.sum_into(total, [spiky] * 3, weights)

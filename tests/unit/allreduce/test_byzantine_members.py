@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
-from hydra_node.allreduce.consensus.slot import MAX_BALLOTS, Removal, Slot
+from hydra_node.allreduce.consensus.slot import MAX_BALLOTS, RemovalReason, Slot
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.events import Action, Contributed, Event, Send, SnapshotTaken, Tick
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord
@@ -15,7 +15,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.reduction import Reduction, SignedSum, sum_message
 from hydra_node.allreduce.replication.heartbeats import Heartbeats
-from hydra_node.allreduce.tensor.codec import measure
+from hydra_node.allreduce.tensor.codec import hash_slice
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import SWARM, Simulator
 from tests.support.allreduce.records import bare_record
@@ -53,7 +53,9 @@ def check_replaced(sim: Simulator) -> None:
     sim.run()
     log = sim.machines["peer01"].member.log
     assert log is not None and log.step == 6 and log.view.members[0] != LEADER
-    assert any(getattr(entry.record, "removed", {}).get(LEADER) == Removal.INVALID_PROPOSAL for entry in log.lineage)
+    assert any(
+        getattr(entry.record, "removed", {}).get(LEADER) == RemovalReason.INVALID_PROPOSAL for entry in log.view_entries
+    )
 
 
 @pytest.mark.parametrize("bad", BAD_PLANS)
@@ -84,7 +86,7 @@ def test_wrong_size_contribution_is_rejected_even_if_it_is_the_only_one() -> Non
     class Short(Member):
         def handle(self, event: Event, now: float) -> list[Action]:
             if self.context.me == OTHER and isinstance(event, Contributed):
-                event = msgspec.structs.replace(event, measured=measure(event.measured.values[:5], 5))
+                event = msgspec.structs.replace(event, measured=hash_slice(event.measured.values[:5], 5))
             return super().handle(event, now)
 
     sim = Simulator(Schedule(seed=1, peers=3, steps=3, bad=(0, 1), limit=60.0), Short)
@@ -132,7 +134,7 @@ def test_owner_that_splits_the_votes_loses_its_shard() -> None:
                 return super()._send_part(current, owner, size, to)
             spec_id, total, _ = true = current.parts[owner]
             for peer in to:
-                false = measure(total.values + int(peer[-1]) + 1, size)
+                false = hash_slice(total.values + int(peer[-1]) + 1, size)
                 message = sum_message(SWARM, self.log.step, spec_id, current.shard(owner, size)[0], false.digests)
                 current.parts[owner] = SignedSum(spec_id, false, self.context.keys.sign(message))
                 super()._send_part(current, owner, size, (peer,))
@@ -148,14 +150,16 @@ def test_sender_of_a_message_that_raises_is_ignored(monkeypatch: pytest.MonkeyPa
     """No bug triggered by a message may crash an honest member."""
     add_part = Slot._on_part
 
-    def raise_error(slot: Slot, sender: str, part: msg.Part) -> None:
+    def raise_error(slot: Slot, sender: str, part: msg.ResultPart) -> None:
         if not part.spec_id:
             raise ZeroDivisionError
         add_part(slot, sender, part)
 
     monkeypatch.setattr(Slot, "_on_part", raise_error)
     sim = with_tampering(
-        lambda outgoing: msgspec.structs.replace(outgoing, spec_id=b"") if isinstance(outgoing, msg.Part) else outgoing
+        lambda outgoing: (
+            msgspec.structs.replace(outgoing, spec_id=b"") if isinstance(outgoing, msg.ResultPart) else outgoing
+        )
     )
     finish(sim)
     assert all(sim.machines[name].member.ignored == {OTHER} for name in (LEADER, "peer01", "peer03"))
@@ -306,10 +310,10 @@ def test_junk_votes_do_not_hide_an_owner_that_signs_different_sums() -> None:
             for attempt in range(10**6, 10**6 + 2 * MAX_BALLOTS):
                 junk = {"height": self.log.height, "view": self.view.number, "attempt": attempt, "digest": b""}
                 signature = self.context.keys.sign(self._ballot(attempt, b""))
-                self.context.send(self.context.others(self.view.members), msg.Vote(**junk, signature=signature))
+                self.context.send(self.context.others(self.view.members), msg.RecordVote(**junk, signature=signature))
             spec_id, total, _ = true = current.parts[owner]
             for number, peer in enumerate(to, 1):
-                false = measure(total.values + number, size)
+                false = hash_slice(total.values + number, size)
                 message = sum_message(SWARM, self.log.step, spec_id, current.shard(owner, size)[0], false.digests)
                 current.parts[owner] = SignedSum(spec_id, false, self.context.keys.sign(message))
                 super()._send_part(current, owner, size, (peer,))

@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.record import Range, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
-from hydra_node.allreduce.tensor.codec import measure
+from hydra_node.allreduce.tensor.codec import hash_slice
 from tests.simulators.allreduce.invariants import SIZE
 from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import Simulator
@@ -123,7 +123,7 @@ def test_contributor_cannot_frame_an_owner(corrupts: bool) -> None:
             if (self.context.me, owner) != (ATTACKER, VICTIM):
                 super()._send_shards(signed, owner, pieces)
             elif corrupts:
-                junk = measure(signed.vector.values + 1, len(signed.vector))
+                junk = hash_slice(signed.vector.values + 1, len(signed.vector))
                 super()._send_shards(
                     SignedContribution(0, (), signed.commitment, junk, signed.telemetry), owner, pieces
                 )
@@ -195,7 +195,7 @@ def test_leader_does_not_relay_an_oversized_vector() -> None:
     class Oversized(Tampering):
         def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
             if self.context.me == ATTACKER and isinstance(event, ev.Contributed):
-                event = replace(event, measured=measure(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
+                event = replace(event, measured=hash_slice(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
             return super().handle(event, now)
 
         def _send(self, to: Iterable[str], message: msg.Message) -> None:

@@ -8,7 +8,7 @@ from hydra_node.allreduce.core.record import Commitment
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.p2p.errors import FrameTooLargeError
 
-PART = msg.Part(height=2, view=1, attempt=0, owner="owner", spec_id=b"", start=0, size=1)
+PART = msg.ResultPart(height=2, view=1, attempt=0, owner="owner", spec_id=b"", start=0, size=1)
 
 
 def test_flood_of_early_vectors_is_bounded_and_displaces_nothing() -> None:

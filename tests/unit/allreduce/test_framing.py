@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import measure
+from hydra_node.allreduce.tensor.codec import hash_slice
 from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import Simulator
 
@@ -65,13 +65,15 @@ def test_no_member_votes_for_a_sum_that_its_owner_did_not_sign(forged: str) -> N
             whole = replace(made, result_digest=vectors.vector_digest(false))
             if forged == "result":
                 super()._on_accept(sender, replace(message, record=whole), now)
-                self.receive(sender, msg.Value(**fence, record=whole, payload=measure(false, made.size)), now)
+                self.receive(sender, msg.StagedResult(**fence, record=whole, payload=hash_slice(false, made.size)), now)
             else:
                 current.parts.clear()  # as under a proposal that no owner predicted
                 super()._on_accept(sender, message, now)
                 for owner, (start, stop) in made.shards.items():
                     where = {"owner": owner, "spec_id": current.spec_id, "start": start, "size": made.size}
-                    self.receive(sender, msg.Part(**fence, **where, payload=measure(false[start:stop], made.size)), now)
+                    self.receive(
+                        sender, msg.ResultPart(**fence, **where, payload=hash_slice(false[start:stop], made.size)), now
+                    )
                 self._stage(current)
             self._vote()
             framed.append(self.acceptor.voted is not None)

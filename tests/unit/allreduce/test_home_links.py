@@ -51,8 +51,10 @@ def test_shards_follow_bandwidth_and_nothing_is_sent_twice() -> None:
     sizes = [stop - start for start, stop in last_record(swarm).shards.values()]
     assert last_record(swarm).owners == (name_of(1), name_of(2), name_of(3)) and sizes[2] > 1.5 * max(sizes[:2])
     sent = [machine.sent - earlier for machine, earlier in zip(swarm.present, before, strict=True)]
-    assert sum(each["Shard"] + each["Part"] for each in sent) == pytest.approx(2 * 6 * JOB.size, rel=0.02)
-    assert sent[0]["Plan"] < 2 * 3 * 1000 and not any(each["Committed"] + each["Value"] for each in sent)
+    assert sum(each["Shard"] + each["ResultPart"] for each in sent) == pytest.approx(2 * 6 * JOB.size, rel=0.02)
+    assert sent[0]["StepPlan"] < 2 * 3 * 1000 and not any(
+        each["CommittedEntries"] + each["StagedResult"] for each in sent
+    )
 
 
 def test_telemetry_reports_the_upload_time_without_waiting() -> None:

@@ -76,7 +76,9 @@ class SlowCatchUp(SlowGradients):
         deliver = partial(super()._deliver, source, target, message)
         if isinstance(message, msg.Chunk):
             self._at(19.0, deliver)
-        elif not isinstance(message, msg.Committed) or not any(e.result for e in msg.unpack_entries(message.payload)):
+        elif not isinstance(message, msg.CommittedEntries) or not any(
+            e.result for e in msg.unpack_entries(message.payload)
+        ):
             deliver()
         elif source not in self.in_transit:
             self.in_transit |= {source}

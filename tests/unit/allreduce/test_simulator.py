@@ -166,7 +166,7 @@ def test_banned_member_is_removed_and_not_readmitted(peers: int, banned: int) ->
     sim.run()
     other = sim.machines["peer01" if banned != 1 else "peer00"].member
     assert other.log is not None and name not in other.log.view.members
-    assert any(getattr(entry.record, "removed", {}).get(name) == "banned" for entry in other.log.lineage)
+    assert any(getattr(entry.record, "removed", {}).get(name) == "banned" for entry in other.log.view_entries)
     assert sim.machines[name].member.role is MemberRole.EJECTED
 
 
@@ -283,7 +283,7 @@ def test_late_joiner_is_not_evicted_while_its_admission_is_in_flight() -> None:
     class SlowAdmission(Simulator):
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:
             late = 0.0
-            if target == "peer04" and isinstance(message, msg.Committed):
+            if target == "peer04" and isinstance(message, msg.CommittedEntries):
                 views = [entry for entry in msg.unpack_entries(message.payload) if isinstance(entry.record, ViewRecord)]
                 late = 2.5 if views else 0.0
             self._at(late, lambda: super(SlowAdmission, self)._deliver(source, target, message))
@@ -319,7 +319,7 @@ class Unfenced(Slot):
     def _is_stale(self, attempt: int) -> bool:
         return False
 
-    def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
+    def _on_plan(self, sender: str, plan: msg.StepPlan, now: float) -> None:
         super()._on_plan(sender, plan, now)
         self.acceptor.promised = min(self.acceptor.promised, plan.attempt)
 

@@ -40,7 +40,7 @@ class Validated(Simulator):
     def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
         record = self.records[committed.step] = committed.record
         assert record.state_digest == machine.digest() or not machine.member.replica.is_member
-        assert records.validly_signed(record, FakeKeys("").verify) == set(record.contributors)
+        assert records.find_valid_signers(record, FakeKeys("").verify) == set(record.contributors)
         assert record.has_assigned_samples() and record.is_clipped_correctly(PAID.clip_slack, PAID.max_norm)
         return super()._apply(machine, committed)
 
@@ -156,7 +156,7 @@ def test_a_follower_cannot_make_itself_the_leader() -> None:
                     step=log.step,
                     next=records.MembershipView(view.number + 1, view.members[::-1], view.incarnations[::-1]),
                     removed={},
-                    previous_digest=log.head,
+                    previous_digest=log.last_digest,
                 )
                 self._propose(self.proposal, record)
             super().drive(now)

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from hydra_node.batching.water_filling import Batch, water_fill
+from hydra_node.batching.water_filling import GlobalBatch, water_fill
 
 
 class CostModel(NamedTuple):
@@ -19,4 +19,4 @@ def split(total: int, models: list[CostModel], caps: list[int] | None = None) ->
     """Return the water-filling batch sizes."""
     overhead, per_sample = np.array(models).T
     most = np.array(caps or [total] * len(models), float)
-    return water_fill(Batch(total), overhead, per_sample, least=np.zeros_like(most), most=most).tolist()
+    return water_fill(GlobalBatch(total), overhead, per_sample, least=np.zeros_like(most), most=most).tolist()

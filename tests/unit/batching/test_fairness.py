@@ -12,7 +12,7 @@ from harness.virtual_cluster import recorded_noise
 from hydra_node.batching.arrays import FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 
 STEPS = 20
 SHARE = 64
@@ -44,7 +44,7 @@ def job(
     waited = sent = np.zeros(len(machines))
     sizes, seconds = [], []
     for step in range(steps):
-        batch = np.array(list(planner.plan(Batch(SHARE * len(machines)), names, reports).values()))
+        batch = np.array(list(planner.plan(GlobalBatch(SHARE * len(machines)), names, reports).values()))
         noise = recorded_noise()[:, recording, :, (start + step) % recorded_noise().shape[-1]]
         compute, overhead, send = np.array(
             [
@@ -138,7 +138,7 @@ def test_tolerances_do_not_add_up_in_a_large_swarm() -> None:
     planner = BatchPlanner("rl")
     reports: dict[str, Telemetry] = {}
     for _ in range(40):
-        sizes = planner.plan(Batch(27_000), list(costs), reports)
+        sizes = planner.plan(GlobalBatch(27_000), list(costs), reports)
         seconds = {name: size * costs[name] for name, size in sizes.items()}
         slowest = max(seconds.values())
         reports = {name: Telemetry(sizes[name], own, slowest - own) for name, own in seconds.items()}

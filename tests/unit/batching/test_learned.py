@@ -7,13 +7,13 @@ from harness.virtual_cluster import SCENARIOS, Cluster
 from hydra_node.batching.arrays import FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 
 WORKERS, BATCH = 8, 512
-SHORT_JOBS = [Batch(48 * 20, 8), Batch(32 * 50, 4), Batch(36 * 30), Batch(32 * 50, 8)]
+SHORT_JOBS = [GlobalBatch(48 * 20, 8), GlobalBatch(32 * 50, 4), GlobalBatch(36 * 30), GlobalBatch(32 * 50, 8)]
 
 
-def short_job(batch: Batch, policy: str = "rl", newcomer: float = 0.0) -> tuple[IntArray, FloatArray]:
+def short_job(batch: GlobalBatch, policy: str = "rl", newcomer: float = 0.0) -> tuple[IntArray, FloatArray]:
     """Return the sizes and step times of six equal trainers. One that is `newcomer` times slower joins in step 5."""
     rng = np.random.default_rng(0)
     planner, reports = BatchPlanner(policy), dict[str, Telemetry]()
@@ -34,7 +34,7 @@ def short_job(batch: Batch, policy: str = "rl", newcomer: float = 0.0) -> tuple[
 
 
 @pytest.mark.parametrize("batch", SHORT_JOBS, ids=str)
-def test_equal_trainers_lose_neither_time_nor_pay_in_a_short_job(batch: Batch) -> None:
+def test_equal_trainers_lose_neither_time_nor_pay_in_a_short_job(batch: GlobalBatch) -> None:
     sizes, seconds = short_job(batch)
     pay = sizes[:, :6].sum(axis=0)
     assert seconds.sum() <= 1.02 * short_job(batch, "equal")[1].sum()
@@ -43,7 +43,7 @@ def test_equal_trainers_lose_neither_time_nor_pay_in_a_short_job(batch: Batch) -
 
 @pytest.mark.parametrize("slowdown", [1, 3, 10])
 @pytest.mark.parametrize("batch", SHORT_JOBS, ids=str)
-def test_a_newcomer_works_at_once_and_does_not_slow_the_job(batch: Batch, slowdown: int) -> None:
+def test_a_newcomer_works_at_once_and_does_not_slow_the_job(batch: GlobalBatch, slowdown: int) -> None:
     sizes, seconds = short_job(batch, newcomer=slowdown)
     assert sizes[5, 6] > 0
     assert seconds.sum() <= 1.02 * short_job(batch)[1].sum()

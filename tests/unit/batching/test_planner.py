@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from hydra_node.batching.planner import POLICIES, BatchPlanner, TelemetryCheck
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 from hydra_node.errors import HydraError
 from tests.unit.batching.costs import CostModel, split
 
@@ -37,7 +37,7 @@ class Swarm:
 
     def step(self) -> float:
         """Plan and simulate a step; return its duration relative to the optimum."""
-        plan = self.planner.plan(Batch(BATCH), tuple(self.costs), self._telemetry)
+        plan = self.planner.plan(GlobalBatch(BATCH), tuple(self.costs), self._telemetry)
         assert list(plan) == list(self.costs)
         assert sum(plan.values()) == BATCH
         compute = {
@@ -102,8 +102,8 @@ def test_sizes_sum_to_global_batch_for_any_telemetry(name: str, total: int, repo
     planner = BatchPlanner(name)
     for reported in reports:
         members = [f"peer{index}" for index in range(len(reported))]
-        plan = planner.plan(Batch(total), members, dict(zip(members, reported, strict=True)))
-        plan = planner.plan(Batch(total), members, dict(zip(members, reported, strict=True)))
+        plan = planner.plan(GlobalBatch(total), members, dict(zip(members, reported, strict=True)))
+        plan = planner.plan(GlobalBatch(total), members, dict(zip(members, reported, strict=True)))
         assert list(plan) == members
         assert sum(plan.values()) == total
         assert min(plan.values()) >= 0
@@ -111,11 +111,11 @@ def test_sizes_sum_to_global_batch_for_any_telemetry(name: str, total: int, repo
 
 def test_new_worker_gets_a_small_batch_until_it_has_reported() -> None:
     planner = BatchPlanner("waterfill")
-    planner.plan(Batch(90), ["a", "b"], {})
+    planner.plan(GlobalBatch(90), ["a", "b"], {})
     reported = {"a": Telemetry(45, 0.045), "b": Telemetry(45, 0.045)}
-    assert planner.plan(Batch(90), ["a", "b", "new"], reported) == {"a": 43, "b": 43, "new": 4}
+    assert planner.plan(GlobalBatch(90), ["a", "b", "new"], reported) == {"a": 43, "b": 43, "new": 4}
     reported = {"a": Telemetry(43, 0.043), "b": Telemetry(43, 0.043), "new": Telemetry(4, 0.004)}
-    assert planner.plan(Batch(90), ["a", "b", "new"], reported)["new"] >= 30
+    assert planner.plan(GlobalBatch(90), ["a", "b", "new"], reported)["new"] >= 30
 
 
 def test_telemetry_msgpack_round_trip() -> None:
@@ -133,7 +133,7 @@ def test_an_unknown_policy_names_the_known_ones() -> None:
 def test_a_vanishing_compute_time_does_not_break_the_plan(policy: str, members: str) -> None:
     planner, reports = BatchPlanner(policy), dict[str, Telemetry]()
     for step in range(6):
-        sizes = planner.plan(Batch(BATCH), members, reports)
+        sizes = planner.plan(GlobalBatch(BATCH), members, reports)
         assert min(sizes.values()) >= 0
         reports = {name: Telemetry(size, 1.0, 0.1, 0.1) for name, size in sizes.items()}
         if step == 1:
@@ -153,7 +153,7 @@ def test_one_unexplained_step_is_forgiven_despite_a_small_steady_gap() -> None:
 def test_an_overstated_sample_count_gains_nothing(name: str) -> None:
     planner, reports = BatchPlanner(name), dict[str, Telemetry]()
     for _ in range(10):
-        sizes = planner.plan(Batch(300), "abc", reports)
+        sizes = planner.plan(GlobalBatch(300), "abc", reports)
         assert sizes["c"] <= 105
         reports = {member: Telemetry(size, size / 100) for member, size in sizes.items()}
         reports["c"] = Telemetry(10 * sizes["c"], sizes["c"] / 100)

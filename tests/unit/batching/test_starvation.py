@@ -6,11 +6,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.batching.arrays import FloatArray
-from hydra_node.batching.learned import Action, Learned, Observation
+from hydra_node.batching.learned import LearnedPolicy, Observation, PolicyAction
 from hydra_node.batching.planner import POLICIES, BatchPlanner
 from hydra_node.batching.policy import MAX_IDLE_STEPS
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 from tests.support.batch_schedules import pay_spread, random_schedule, run
 
 
@@ -20,7 +20,7 @@ def test_the_survivor_of_a_restart_keeps_its_share() -> None:
     send, waited, shares = 0.05, dict[str, float](), []
     for step in range(52):
         members = ["survivor"] if 10 < step < 21 else ["survivor", "killed"]
-        sizes = planner.plan(Batch(32), members, reports)
+        sizes = planner.plan(GlobalBatch(32), members, reports)
         compute = {name: 0.3 + 0.05 * size if size else 0.0 for name, size in sizes.items()}
         reports = {
             name: Telemetry(size, compute[name], waited.get(name, 0.0), 0.1, send if name == "survivor" else 0.05)
@@ -39,12 +39,12 @@ def test_the_survivor_of_a_restart_keeps_its_share() -> None:
 def test_every_worker_gets_turns_under_any_network(total: int, workers: int, seed: int, favorites: int) -> None:
     rng = np.random.default_rng(seed)
 
-    class Hostile(Learned):
+    class Hostile(LearnedPolicy):
         def act(self, observation: Observation) -> FloatArray:
-            return rng.normal(0, 10, (len(Action), workers)) + 100 * (np.arange(workers) >= favorites)
+            return rng.normal(0, 10, (len(PolicyAction), workers)) + 100 * (np.arange(workers) >= favorites)
 
     policy = Hostile((workers,))
-    sizes = np.array([policy.plan(Batch(total), np.ones(workers, dtype=bool)) for _ in range(40)])
+    sizes = np.array([policy.plan(GlobalBatch(total), np.ones(workers, dtype=bool)) for _ in range(40)])
     assert (sizes.sum(axis=1) == total).all()
     assert sizes.min() >= 0
     steps_to_serve_all = -(-workers // total)
@@ -59,7 +59,7 @@ def test_equal_machines_take_turns_with_an_indivisible_batch(policy: str, total:
     members, pay = [str(index) for index in range(workers)], np.zeros(workers)
     waited: dict[str, float] = {}
     for _ in range(50):
-        sizes = planner.plan(Batch(total), members, reports)
+        sizes = planner.plan(GlobalBatch(total), members, reports)
         reports = {name: Telemetry(size, 0.2 * size, waited.get(name, 0.0), 0.1) for name, size in sizes.items()}
         waited = {name: 0.2 * (max(sizes.values()) - size) for name, size in sizes.items()}
         pay += list(sizes.values())
@@ -70,7 +70,7 @@ def test_equal_machines_take_turns_with_an_indivisible_batch(policy: str, total:
 def test_a_very_slow_worker_is_still_measured(policy: str) -> None:
     planner, reports, shares = BatchPlanner(policy), dict[str, Telemetry](), []
     for _ in range(70):
-        sizes = planner.plan(Batch(32), ["fast", "slow"], reports)
+        sizes = planner.plan(GlobalBatch(32), ["fast", "slow"], reports)
         reports = {
             "fast": Telemetry(sizes["fast"], 0.01 * sizes["fast"], 0.0, 0.1),
             "slow": Telemetry(sizes["slow"], 0.5 * sizes["slow"], 0.0, 9.0),

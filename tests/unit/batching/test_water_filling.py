@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.batching.water_filling import Batch, water_fill
+from hydra_node.batching.water_filling import GlobalBatch, water_fill
 from tests.unit.batching.costs import CostModel, split
 
 PRECISION = 2e-4  # of the water level
@@ -60,13 +60,13 @@ def test_a_machine_at_a_third_of_the_speed_takes_a_third_of_the_samples() -> Non
 @pytest.mark.parametrize(
     ("batch", "per_sample", "expected"),
     [
-        (Batch(32, 8), [1.0, 1.15], [16, 16]),
-        (Batch(32, 8), [2.6, 1.0], [8, 24]),
-        (Batch(24, 8), [1.0, 1.0], [12, 12]),
+        (GlobalBatch(32, 8), [1.0, 1.15], [16, 16]),
+        (GlobalBatch(32, 8), [2.6, 1.0], [8, 24]),
+        (GlobalBatch(24, 8), [1.0, 1.0], [12, 12]),
     ],
 )
 def test_nobody_starts_a_micro_batch_that_delays_the_step(
-    batch: Batch, per_sample: list[float], expected: list[int]
+    batch: GlobalBatch, per_sample: list[float], expected: list[int]
 ) -> None:
     none = np.zeros(len(per_sample))
     assert water_fill(batch, none, np.array(per_sample), least=none, most=none + batch.total).tolist() == expected
@@ -74,4 +74,4 @@ def test_nobody_starts_a_micro_batch_that_delays_the_step(
 
 @given(st.integers(0, 300), st.integers(1, 16))
 def test_the_last_micro_batch_is_padded(size: int, micro_batch: int) -> None:
-    assert Batch(size, micro_batch).padded(np.array(size)) == size + -size % micro_batch
+    assert GlobalBatch(size, micro_batch).padded(np.array(size)) == size + -size % micro_batch

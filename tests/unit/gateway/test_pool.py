@@ -14,7 +14,7 @@ import pytest
 from harness.virtual_phones import Device, Phone, VirtualGateway, account_of, invite
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.compute import pool, schedule
@@ -255,7 +255,7 @@ def test_a_gateway_gets_a_share_of_each_step_that_follows_the_speed_of_its_tabs(
 
     def share_after(steps: int) -> int:
         for _ in range(steps):
-            shares = planner.plan(Batch(32), members, telemetry)
+            shares = planner.plan(GlobalBatch(32), members, telemetry)
             started = gateway.now
             gateway.gradient(samples(4 * shares["page"]))
             seconds: dict[str, float] = {**shares, "page": gateway.now - started}

@@ -38,7 +38,7 @@ from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
 from hydra_node.runner import accusations, disk
 from hydra_node.runner.accusations import Judgment
-from hydra_node.runner.journal import Journal, PeerJournals, UnavailableError, protocol_of
+from hydra_node.runner.journal import Journal, PeerJournals, UnavailableError, journal_protocol
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, start_in_advance
 from hydra_node.system.threads import ShrinkingPool
@@ -88,7 +88,7 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
     """
     check_memory(spec, None)
     store = services.host.store
-    inputs = disk.Inputs.of(spec, input_bytes(services.host.ipfs, spec))
+    inputs = disk.StoredInputs.of(spec, input_bytes(services.host.ipfs, spec))
     unpinned = {inputs.dataset, inputs.program} - {tags.read(store, pin)[1] for pin in store.pins()}
     # The data of earlier jobs is never evicted for a new one, which may share its base model with them.
     if unpinned and estimate.validator_disk_bytes(spec, inputs.missing_bytes(store)) > free_disk(store):
@@ -196,7 +196,7 @@ class JobResources:
         self.window = window
         self.report = partial(services.report_job, job_id)
         self.tag = f"audit/{job_id}"
-        self.protocol = protocol_of(swarm_id(client, job_id, 0))
+        self.protocol = journal_protocol(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
         self.sources = PeerJournals(services.host, self.protocol, spec)
         folder, encoded = str(self.journal.folder.absolute()), msgspec.json.encode(terms)
@@ -312,7 +312,7 @@ class JobResources:
         """
         if accused in self._delivered:
             return
-        limit = accusations.evidence_limit(self.spec)
+        limit = accusations.max_evidence_bytes(self.spec)
         try:
             await self._keep(accused.cid, limit, accusation_tag(accused), spare_bytes=SPARE_STATES * limit)
         except INVALID_CONTENT:
@@ -366,7 +366,7 @@ class JobResources:
 
     async def _replay(self, accused: Accused) -> None:
         """Record an accusation's judgment, unless its replay has to make way for another party's."""
-        case = await self.transfer(lambda: accusations.Case.of(self.services.watch.client, accused))
+        case = await self.transfer(lambda: accusations.AccusationContext.of(self.services.watch.client, accused))
         call = partial(sandboxed.judge, self.settings, case)
         # The previous replay may have cost the sandbox its model, and this party's share must not pay for that.
         await self.compute("the model", partial(sandboxed.load_model, self.settings))

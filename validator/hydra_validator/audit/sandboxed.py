@@ -284,7 +284,7 @@ def check(
     follower = loaded.require_follower()
     outcome = follower.check(offer.views, offer.entry, trainers, functools.partial(_save, save_as))
     if isinstance(outcome, RefutedStep):
-        charge = accusations.Charge.of(outcome.step, outcome.culprits)
+        charge = accusations.AccusedPart.of(outcome.step, outcome.culprits)
         evidence = accusations.publish_evidence(loaded.ipfs, charge, follower.state, settings.tag)
         return Refutation(outcome.culprits, evidence)
     if not offer.is_stored:
@@ -329,7 +329,7 @@ def apply_certified(settings: JobSettings, certified: SignedStep, entry: Entry, 
 def _save(file: str, step: SignedStep, before: TrainState) -> None:
     if file:
         with atomic_write(Path(file)) as opened:
-            opened.writelines(accusations.encode_evidence(accusations.Charge(step), before))
+            opened.writelines(accusations.encode_evidence(accusations.AccusedPart(step), before))
 
 
 # Replaying
@@ -367,7 +367,7 @@ def replay(settings: JobSettings, file: str, peer: str | None) -> ReplayProgress
     if verdict is None or not verdict.culprits:
         return ReplayProgress(verdict is not None, seconds)
     step, state = _read_saved(loaded, file)
-    charge = accusations.Charge.of(step, verdict.culprits)
+    charge = accusations.AccusedPart.of(step, verdict.culprits)
     evidence = accusations.publish_evidence(loaded.ipfs, charge, state, settings.tag)
     return ReplayProgress(True, seconds, Refutation(verdict.culprits, evidence))
 
@@ -394,7 +394,7 @@ def _read_saved(loaded: _Loaded, file: str) -> tuple[SignedStep, TrainState]:
 # Voting
 
 
-def judge(settings: JobSettings, case: accusations.Case) -> accusations.Judgment:
+def judge(settings: JobSettings, case: accusations.AccusationContext) -> accusations.Judgment:
     """Decide an accusation by recomputing the accused work, and return who is guilty, if anybody.
 
     Raises StorageError.

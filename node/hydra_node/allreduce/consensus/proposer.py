@@ -20,16 +20,15 @@ import msgspec
 from blake3 import blake3
 
 from hydra_node.allreduce.consensus.acceptor import MAX_ATTEMPT_GAP
-from hydra_node.allreduce.consensus.slot import Removal, Slot
+from hydra_node.allreduce.consensus.slot import RemovalReason, Slot
 from hydra_node.allreduce.core import record as records
-from hydra_node.allreduce.core.context import Context, Stopwatch
+from hydra_node.allreduce.core.context import Context, ContributionTimer
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution
 from hydra_node.allreduce.core.events import RequestPlan
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.messages import (
     Accept,
     ContributionRequest,
-    Plan,
     Prepare,
     Promise,
     Report,
@@ -37,6 +36,7 @@ from hydra_node.allreduce.core.messages import (
     Shard,
     ShardReceipt,
     Status,
+    StepPlan,
 )
 from hydra_node.allreduce.core.record import MembershipView, Ranges, Record, StepRecord, ViewRecord, count_samples
 from hydra_node.allreduce.options import HOME_LINK_SPEED
@@ -51,7 +51,7 @@ MAX_UNPROVEN_RETRIES = 2
 """How often a step is retried without the owners that needed relays while other contributions were left unchecked."""
 
 
-class Delay(NamedTuple):
+class ProposalDelay(NamedTuple):
     """Do not propose before `until`. At that time, retry without the `owners`, if there are any."""
 
     until: float
@@ -76,7 +76,7 @@ class Disputes:
         self._relays: Counter[str] = Counter()
         self._copies: dict[str, BufferedContribution] = {}
 
-    def drive(self, draft: StepRecord, now: float) -> Delay | None:
+    def drive(self, draft: StepRecord, now: float) -> ProposalDelay | None:
         """Check the members that `draft` would leave unpaid; return None once nothing is left to wait for."""
         context = self._context
         current = self._reduction
@@ -94,7 +94,7 @@ class Disputes:
                 self._requested_at[peer] = now
                 self._request(peer)
         # Honest owners wait at least this long for a member that is still computing.
-        computing = Delay(current.deadlines.started + context.options.grace)
+        computing = ProposalDelay(current.deadlines.started + context.options.grace)
         # No dispute opens after that, or an owner could stall the step by opening one after another.
         self._is_open = now < computing.until
         delays = [self._check(peer, draft, now) for peer in computed if peer in self._requested_at]
@@ -108,7 +108,7 @@ class Disputes:
         for peer in sorted(self._requested_at.keys() - self._copies.keys()):
             self._request(peer)
 
-    def _check(self, peer: str, draft: StepRecord, now: float) -> Delay | None:
+    def _check(self, peer: str, draft: StepRecord, now: float) -> ProposalDelay | None:
         if peer not in self._copies:
             incarnation = draft.incarnations[draft.members.index(peer)]
             held = self._context.contributions.find(draft.step, peer, incarnation, draft.ranges[peer])
@@ -117,12 +117,12 @@ class Disputes:
             if now >= deadline or (held is not None and (held.fault or held.commitment.size != draft.size)):
                 return None
             if held is None or held.part(0, draft.size) is None:
-                return Delay(deadline)
+                return ProposalDelay(deadline)
             # Copied, because its sender could invalidate the buffered one after the relay.
             self._copies[peer] = BufferedContribution(held.commitment, chunks=dict(held.chunks))
         return self._check_owners(peer, self._copies[peer], now)
 
-    def _check_owners(self, peer: str, copy: BufferedContribution, now: float) -> Delay | None:
+    def _check_owners(self, peer: str, copy: BufferedContribution, now: float) -> ProposalDelay | None:
         current = self._reduction
         disputing = []
         for owner in current.plan.owners:
@@ -144,7 +144,7 @@ class Disputes:
                 start, stop = current.shard(owner, copy.commitment.size)
                 shard = Shard(commitment=copy.commitment, start=start, payload=copy.piece(start, stop), relayed=True)
                 self._context.send((owner,), shard)
-        return Delay(self._relayed_at[peer] + self._context.options.grace, tuple(disputing))
+        return ProposalDelay(self._relayed_at[peer] + self._context.options.grace, tuple(disputing))
 
     def _request(self, peer: str) -> None:
         plan = self._reduction.plan
@@ -174,7 +174,7 @@ class Proposal:
     attempt: int
     started: float
     promises: dict[str, Promise] = field(default_factory=dict)
-    plan: Plan | None = None
+    plan: StepPlan | None = None
     record: Record | None = None
     draft: StepRecord | None = None
     disputes: Disputes | None = None
@@ -249,7 +249,7 @@ class Proposer:
 
     def planned(self, step: int, ranges: Mapping[str, Ranges], now: float) -> None:
         if step == self.slot.log.step:
-            self.context.stopwatch = Stopwatch(step, now)
+            self.context.timer = ContributionTimer(step, now)
             self._planned = {peer: ranges.get(peer, ()) for peer in self.view.members}
 
     def drive(self, now: float) -> None:
@@ -411,7 +411,7 @@ class Proposer:
         # Those who join go last: a leader that keeps crashing does not return as the leader, and a full view turns away
         # newcomers instead of members.
         # In the order of their IDs, a chosen key would be the first of them to inherit the lead.
-        newcomers = sorted(joining, key=lambda peer: blake3(self.slot.log.head + peer.encode()).digest())
+        newcomers = sorted(joining, key=lambda peer: blake3(self.slot.log.last_digest + peer.encode()).digest())
         members = (*remaining, *newcomers)[: context.options.max_members]
         incarnations = tuple(joining[peer] if peer in joining else view.incarnation(peer) or 0 for peer in members)
         if not members or (members, incarnations) == (view.members, view.incarnations):
@@ -424,15 +424,15 @@ class Proposer:
             step=self.slot.log.step,
             next=MembershipView(view.number + 1, members, incarnations),
             removed=removed,
-            previous_digest=self.slot.log.head,
+            previous_digest=self.slot.log.last_digest,
         )
 
-    def _removal_reason(self, peer: str) -> Removal:
+    def _removal_reason(self, peer: str) -> RemovalReason:
         if self.context.is_banned(peer):
-            return Removal.BANNED
+            return RemovalReason.BANNED
         if peer in self.slot.faulty_proposers:
-            return Removal.INVALID_PROPOSAL
-        return Removal.LEFT if peer in self.context.leaving else Removal.DOWN
+            return RemovalReason.INVALID_PROPOSAL
+        return RemovalReason.LEFT if peer in self.context.leaving else RemovalReason.DOWN
 
     def _adopt_assignment(self, proposal: Proposal) -> None:
         """Recover the previous leader's sample assignment from the promises, so that no work is repeated."""
@@ -461,7 +461,7 @@ class Proposer:
         if not candidates:
             self._late.clear()
         shards = context.speeds.assign(candidates or participants, len(self.view.members))
-        proposal.plan = Plan(
+        proposal.plan = StepPlan(
             **self.slot.fence(proposal.attempt),
             step=step,
             participants=participants,
@@ -491,7 +491,7 @@ class Proposer:
 
     # timeouts and retries
 
-    def _watch_reports(self, proposal: Proposal, plan: Plan, now: float) -> None:
+    def _watch_reports(self, proposal: Proposal, plan: StepPlan, now: float) -> None:
         """Propose once every owner has reported; retry without owners that are down or too slow."""
         current = self.slot.reduction
         if current is not None and current.plan.attempt != proposal.attempt:
@@ -623,7 +623,7 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
         owners=current.plan.owners,
         shares=current.plan.shares,
         state_digest=state,
-        previous_digest=log.head,
+        previous_digest=log.last_digest,
     )
     limits = tuple(_shard_limit(record, current.reports[owner]) for owner in record.shards)
     return msgspec.structs.replace(record, shard_limits=limits)
@@ -636,7 +636,7 @@ def _shard_limit(record: StepRecord, report: Report) -> float:
     return bounds.shard_limit(norms, record.weights, record.codec)
 
 
-def _objection(context: Context, plan: Plan, receipt: ShardReceipt, state: bytes, size: int) -> str:
+def _objection(context: Context, plan: StepPlan, receipt: ShardReceipt, state: bytes, size: int) -> str:
     """Return why voters would refuse a step from `state` with this contribution, or an empty string."""
     policy = context.policy
     is_excused = not receipt.state and policy.accepts_unknown_state

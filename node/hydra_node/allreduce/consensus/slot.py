@@ -27,12 +27,12 @@ from hydra_node.allreduce.core.record import (
     Record,
     StepRecord,
     ViewRecord,
-    validly_signed,
+    find_valid_signers,
 )
 from hydra_node.allreduce.errors import InvalidRecordError
-from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, sum_message, unsigned_shards
+from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, find_unsigned_owners, sum_message
 from hydra_node.allreduce.tensor import bounds, vectors
-from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece, unmeasured
+from hydra_node.allreduce.tensor.codec import EMPTY_SLICE, VectorSlice, unhashed_slice
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.system.logs import log_refusal
 
@@ -74,7 +74,7 @@ class EarlyMessages:
         self._messages = [each for each in self._messages if each[0] != peer]
 
 
-class Removal(StrEnum):
+class RemovalReason(StrEnum):
     """Why a view removes a member."""
 
     BANNED = "banned"
@@ -105,7 +105,7 @@ class Slot:
         self.faulty_proposers: set[str] = set()
         self.wake_at = math.inf
         self._votes: dict[tuple[int, bytes], dict[str, bytes]] = {}  # signatures, by attempt and digest, then voter
-        self._own_vote: msg.Vote | None = None
+        self._own_vote: msg.RecordVote | None = None
         self._early = EarlyMessages()
         self._deferred_prepare: tuple[str, msg.Prepare] | None = None
 
@@ -154,21 +154,21 @@ class Slot:
         match message:
             # Votes and values are never stale: a majority in an old attempt has committed its record, whatever this
             # member has promised since.
-            case msg.Vote():
+            case msg.RecordVote():
                 self._on_vote(sender, message)
-            case msg.Value():
+            case msg.StagedResult():
                 self._on_value(message)
-            case msg.Computed() if self.context.stopwatch is not None:
-                self.context.stopwatch.note(sender, message.digest, now)
+            case msg.Computed() if self.context.timer is not None:
+                self.context.timer.note(sender, message.digest, now)
             case _ if self._is_stale(message.attempt) or sender in self.faulty_proposers:
                 self._on_stale(sender, message)
-            case msg.Plan():
+            case msg.StepPlan():
                 self._on_plan(sender, message, now)
             case msg.Accept():
                 self._on_accept(sender, message, now)
             case msg.Prepare():
                 self._on_prepare(sender, message)
-            case msg.Part():
+            case msg.ResultPart():
                 self._on_part(sender, message)
             case msg.ContributionRequest():
                 self._on_contribution_request(sender, message, now)
@@ -191,12 +191,12 @@ class Slot:
         send no promise while they believe that the leader is alive, so its successor may have no other way to learn it.
         """
         is_from_trusted_leader = sender == self.view.leader and sender not in self.faulty_proposers
-        if not isinstance(message, msg.Plan) or not is_from_trusted_leader or message.step != self.log.step:
+        if not isinstance(message, msg.StepPlan) or not is_from_trusted_leader or message.step != self.log.step:
             return
         if self.context.ranges_of(message.step) is None and self.context.can_apply(self.log, message.ranges):
             self.context.assignment = (message.step, message.ranges)
 
-    def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
+    def _on_plan(self, sender: str, plan: msg.StepPlan, now: float) -> None:
         is_from_leader = sender == self.view.leader == self.view.proposer(plan.attempt)
         if not is_from_leader or plan.step != self.log.step:
             return
@@ -231,7 +231,7 @@ class Slot:
             log_refusal(log, "invalid proposal for step %d from %s: %s", self.log.step, sender, reason)
             self.faulty_proposers.add(sender)
 
-    def _on_part(self, sender: str, part: msg.Part) -> None:
+    def _on_part(self, sender: str, part: msg.ResultPart) -> None:
         """Store a part of the result, or set it aside if it has overtaken its plan."""
         current = self.reduction
         if current is None or part.attempt > current.plan.attempt:
@@ -278,7 +278,7 @@ class Slot:
             return
         self.proposal = ProposedRecord(message.attempt, record)
         if isinstance(record, ViewRecord):
-            self.staged[records.digest(record)] = (record, EMPTY_PIECE.values)
+            self.staged[records.digest(record)] = (record, EMPTY_SLICE.values)
         elif not awaits_result:
             self._request_value(records.digest(record))
         elif self.reduction is not None and self.reduction.record is None and self.reduction.matches(record):
@@ -336,7 +336,7 @@ class Slot:
         before = self.view.members[: self.view.members.index(sender)]
         return sender == self.context.me or all(self.should_remove(peer) for peer in before)
 
-    def _on_vote(self, sender: str, vote: msg.Vote) -> None:
+    def _on_vote(self, sender: str, vote: msg.RecordVote) -> None:
         """Count one vote per sender and attempt. The limit is per sender, so that junk displaces no other's vote."""
         # Votes from different attempts do not add up: between them, another record may have been committed.
         key = (vote.attempt, vote.digest)
@@ -351,7 +351,7 @@ class Slot:
                 del self._votes[oldest]
         self._votes.setdefault(key, {})[sender] = vote.signature
 
-    def _on_value(self, value: msg.Value) -> None:
+    def _on_value(self, value: msg.StagedResult) -> None:
         record = value.record
         result = value.payload
         digest = records.digest(record)
@@ -362,7 +362,7 @@ class Slot:
         if not _is_bounded(record, result.norm):
             return
         intact = vectors.combine(record.size, result.digests) == record.result_digest
-        if intact and not unsigned_shards(record, result.digests, self.context.keys.verify):
+        if intact and not find_unsigned_owners(record, result.digests, self.context.keys.verify):
             self.staged[digest] = (record, result.values)
             self.wanted = b""
 
@@ -404,7 +404,7 @@ class Slot:
         if work is not None:
             self.context.actions.append(work)
 
-    def summed(self, work: Sum, total: Piece) -> None:
+    def summed(self, work: Sum, total: VectorSlice) -> None:
         """Distribute this member's reduced shard."""
         current = self.reduction
         me = self.context.me
@@ -419,7 +419,7 @@ class Slot:
 
     def _send_part(self, current: Reduction, owner: str, size: int, to: Iterable[str]) -> None:
         spec, total, signature = current.parts[owner]
-        part = msg.Part(
+        part = msg.ResultPart(
             **self.fence(current.plan.attempt),
             owner=owner,
             spec_id=spec,
@@ -483,7 +483,7 @@ class Slot:
         if not self.acceptor.vote(attempt, record):
             return
         signature = self.context.keys.sign(self._ballot(attempt, digest))
-        self._own_vote = msg.Vote(**self.fence(attempt), digest=digest, signature=signature)
+        self._own_vote = msg.RecordVote(**self.fence(attempt), digest=digest, signature=signature)
         self._votes.setdefault((attempt, digest), {})[self.context.me] = signature
         self.context.send(self.context.others(self.view.members), self._own_vote)
 
@@ -579,9 +579,11 @@ class Slot:
                 is_responsible = owner == me or relays or owner in self.context.down
                 if is_responsible and owner in current.parts:
                     self._send_part(current, owner, current.record.size, (peer,))
-        record, result = self.staged.get(status.value, (None, EMPTY_PIECE.values))
+        record, result = self.staged.get(status.value, (None, EMPTY_SLICE.values))
         if isinstance(record, StepRecord):
-            value = msg.Value(**self.fence(max(0, self.acceptor.promised)), record=record, payload=unmeasured(result))
+            value = msg.StagedResult(
+                **self.fence(max(0, self.acceptor.promised)), record=record, payload=unhashed_slice(result)
+            )
             self.context.send((peer,), value)
         if self._own_vote is not None:
             self.context.send((peer,), self._own_vote)
@@ -616,7 +618,7 @@ def _is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
     if not record.has_assigned_samples() and not context.policy.accepts_partial_batches:
         return False
     # Samples decide pay, and clip factors decide influence. Without these checks the leader could falsify both.
-    signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state)
+    signers = find_valid_signers(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state)
     is_clipped = record.is_clipped_correctly(context.options.clip_slack, context.options.max_norm)
     return len(signers) == len(record.contributors) and is_clipped
 
@@ -652,7 +654,7 @@ def _may_vote(context: Context, log: Log, record: Record) -> bool:
 
 def _may_vote_for_view(context: Context, view: MembershipView, record: ViewRecord) -> bool:
     """Return whether a successor of `view` agrees with this member's options and ban list."""
-    banned = [peer for peer, reason in record.removed.items() if reason == Removal.BANNED]
+    banned = [peer for peer, reason in record.removed.items() if reason == RemovalReason.BANNED]
     return (
         # A leader can neither ban a member on its own word, nor admit a banned one.
         all(context.is_banned(peer) for peer in banned)

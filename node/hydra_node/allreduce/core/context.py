@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import Commitment, Range, Ranges, StepRecord
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
 from hydra_node.allreduce.options import CollectiveOptions
-from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat
+from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat, VectorSlice
 from hydra_node.allreduce.tensor.sharding import LinkSpeeds
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.errors import HydraError
@@ -31,7 +31,7 @@ class _Transfer:
     seconds: float | None = None
 
 
-class Upload:
+class ShardUpload:
     """The slices of one contribution that were sent to each owner. Resharding transfers only the remainder."""
 
     def __init__(self) -> None:
@@ -101,12 +101,12 @@ class SignedContribution:
     step: int
     ranges: Ranges
     commitment: Commitment
-    vector: Piece
+    vector: VectorSlice
     telemetry: Telemetry
-    upload: Upload = field(default_factory=Upload)
+    upload: ShardUpload = field(default_factory=ShardUpload)
 
 
-class Stopwatch:
+class ContributionTimer:
     """Times one `step`, which was planned at `started`. Like the contributions, it outlives attempts and views."""
 
     def __init__(self, step: int, started: float) -> None:
@@ -165,7 +165,7 @@ class Context:
     assignment: tuple[int, Mapping[str, Ranges]] | None = None  # the step and its plan
     requested: tuple[int, Ranges] | None = None  # what the workload was last asked to compute
     contribution: SignedContribution | None = None
-    stopwatch: Stopwatch | None = None  # if this member has planned the step
+    timer: ContributionTimer | None = None  # if this member has planned the step
 
     # the output
     actions: list[Action] = field(default_factory=list)

@@ -12,7 +12,7 @@ import numpy as np
 from hydra_node.allreduce.core.commit_proof import SigningKeys
 from hydra_node.allreduce.core.record import Commitment, Ranges, count_samples
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece
+from hydra_node.allreduce.tensor.codec import EMPTY_SLICE, VectorSlice
 from hydra_node.allreduce.tensor.vectors import Vector
 
 MAX_PER_SENDER = 2
@@ -34,13 +34,13 @@ class BufferedContribution:
         whole = tuple(each for each in found if each is not None)
         return whole if len(whole) == len(found) else None
 
-    def piece(self, start: int, stop: int) -> Piece:
+    def piece(self, start: int, stop: int) -> VectorSlice:
         """Return a copy of the elements between two chunk boundaries, which must all have arrived."""
         chunk = vectors.chunk_length(self.commitment.size)
         chunks = self.part(start, stop) or ()
-        values = np.concatenate([EMPTY_PIECE.values, *(each for each, _ in chunks)])
+        values = np.concatenate([EMPTY_SLICE.values, *(each for each, _ in chunks)])
         digests = self.commitment.chunks[start // chunk :][: len(chunks)]
-        return Piece(values, chunk, digests, tuple(norm for _, norm in chunks))
+        return VectorSlice(values, chunk, digests, tuple(norm for _, norm in chunks))
 
 
 class ContributionBuffer:
@@ -51,7 +51,7 @@ class ContributionBuffer:
         self._keys = keys
         self._buffered: dict[tuple[int, str], dict[tuple[int, Ranges], BufferedContribution]] = {}
 
-    def put(self, commitment: Commitment, start: int, values: Piece) -> None:
+    def put(self, commitment: Commitment, start: int, values: VectorSlice) -> None:
         """Store a slice received from its contributor. A different contribution for the same samples is a fault."""
         known = self._buffered.setdefault((commitment.step, commitment.peer), {})
         key = (commitment.incarnation, commitment.ranges)
@@ -95,7 +95,7 @@ class ContributionBuffer:
         return ""
 
 
-def _check_shard(commitment: Commitment, start: int, values: Piece) -> str:
+def _check_shard(commitment: Commitment, start: int, values: VectorSlice) -> str:
     """Return why `values` are not whole chunks of the signed vector, or an empty string."""
     chunk = vectors.chunk_length(commitment.size)
     first, count = start // chunk, len(values.digests)

@@ -8,7 +8,7 @@ from msgspec import Struct
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution, StepConstraints
-from hydra_node.allreduce.tensor.codec import Piece
+from hydra_node.allreduce.tensor.codec import VectorSlice
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.p2p.transport.frames import Buffer
@@ -72,7 +72,7 @@ class Contributed(Event, frozen=True):
     step: int
     ranges: Ranges
     contribution: Contribution
-    measured: Piece
+    measured: VectorSlice
     state_digest: bytes
 
 
@@ -80,7 +80,7 @@ class Summed(Event, frozen=True):
     """Response to `Sum`."""
 
     work: "Sum"
-    total: Piece
+    total: VectorSlice
 
 
 class Applied(Event, frozen=True):

@@ -43,7 +43,7 @@ class CommitPoint(msgspec.Struct, frozen=True):
     """The log position just after a committed step or takeover, with the entry that proves it."""
 
     height: int
-    head: bytes
+    last_digest: bytes
     last: Entry
 
 
@@ -57,7 +57,7 @@ def is_genesis(record: ViewRecord, swarm: bytes, policy: MembershipPolicy) -> bo
 class Log:
     """Hash-chained log of entries, each committed by the view current at its height.
 
-    `height` and `step` are the next to commit, and `head` is the latest record's digest. `lineage` holds all view
+    `height` and `step` are the next to commit, and `head` is the latest record's digest. `view_entries` holds all view
     entries. `genesis`, the digest of the first, distinguishes swarms with the same ID.
     `needed_from` is the lowest height that a learner still needs.
 
@@ -84,19 +84,19 @@ class Log:
         self._check_proof(first)
         self.height = 1
         self.step = record.step
-        self.head = records.digest(record)
-        self.lineage: list[Entry] = [first]
-        self.genesis = self.head
+        self.last_digest = records.digest(record)
+        self.view_entries: list[Entry] = [first]
+        self.genesis = self.last_digest
         self.size = 0
         self.needed_from = math.inf
         self._retain(first)
-        self._commit_points[self.step] = CommitPoint(1, self.head, first)
+        self._commit_points[self.step] = CommitPoint(1, self.last_digest, first)
 
     @property
     def workers(self) -> set[str]:
         """Peers that may have been assigned samples for the next step: all members since the last committed step."""
         workers = set(self.view.members)
-        for before, entry in itertools.pairwise(self.lineage):
+        for before, entry in itertools.pairwise(self.view_entries):
             if isinstance(before.record, ViewRecord) and entry.record.step == self.step:
                 workers.update(before.record.next.members)
         return workers
@@ -112,7 +112,7 @@ class Log:
                 f"unexpected record at height {record.height}, view {record.view}",
                 expected=f"height {self.height}, view {self.view.number}",
             )
-        if record.previous_digest != self.head or record.step != self.step:
+        if record.previous_digest != self.last_digest or record.step != self.step:
             raise InvalidRecordError(f"record at height {record.height} does not follow the previous record")
         if isinstance(record, ViewRecord):
             self._check_next(record.next)
@@ -141,7 +141,7 @@ class Log:
             step=self.step,
             next=MembershipView(epoch * EPOCH_VIEWS, (founder,), (incarnation,)),
             removed={peer: TAKEN_OVER for peer in self.view.members if peer != founder},
-            previous_digest=self.head,
+            previous_digest=self.last_digest,
         )
 
     def check_committed(self, entry: Entry) -> None:
@@ -167,17 +167,17 @@ class Log:
         """Append an entry that the caller has already validated."""
         record = entry.record
         self.height += 1
-        self.head = records.digest(record)
+        self.last_digest = records.digest(record)
         if isinstance(record, ViewRecord):
             self.view = record.next
-            self.lineage.append(entry)
+            self.view_entries.append(entry)
             if record.takes_over:
-                self._commit_points[self.step] = CommitPoint(self.height, self.head, entry)
+                self._commit_points[self.step] = CommitPoint(self.height, self.last_digest, entry)
         else:
             self.step += 1
             self.size = record.size
             bare = Entry(record, entry.commit_proof)
-            self._commit_points[self.step] = CommitPoint(self.height, self.head, bare)
+            self._commit_points[self.step] = CommitPoint(self.height, self.last_digest, bare)
             self._commit_points.pop(self.step - MAX_RETAINED, None)
         self._retain(entry)
 
@@ -204,7 +204,7 @@ class Log:
 
     def proof(self, commit_point: CommitPoint) -> list[Entry]:
         """Return a self-contained proof of a commit point: the views up to it, then its last step."""
-        views = [entry for entry in self.lineage if entry.record.height < commit_point.height]
+        views = [entry for entry in self.view_entries if entry.record.height < commit_point.height]
         return views if isinstance(commit_point.last.record, ViewRecord) else [*views, commit_point.last]
 
     @classmethod
@@ -229,20 +229,20 @@ class Log:
             if isinstance(record, ViewRecord):
                 log._check_next(record.next)
                 log.view = record.next
-                log.lineage.append(entry)
+                log.view_entries.append(entry)
             else:
                 # The head must determine the view, or a member could vote after it again as another incarnation.
                 log._check_members(record)
                 log.size = record.size
             log.height = record.height + 1
-            log.head = records.digest(record)
+            log.last_digest = records.digest(record)
         last = latest.record
         if latest is not first and isinstance(last, ViewRecord) and not last.takes_over:
             raise InvalidRecordError("snapshot proof must end with a step or a takeover")
         log.step = last.step + 1 if isinstance(last, StepRecord) else last.step
         log._retained.clear()
         log._retain(latest)
-        log._commit_points = {log.step: CommitPoint(log.height, log.head, latest)}
+        log._commit_points = {log.step: CommitPoint(log.height, log.last_digest, latest)}
         return log
 
     def _retain(self, entry: Entry) -> None:

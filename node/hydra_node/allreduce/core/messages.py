@@ -28,13 +28,13 @@ from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import (
     CODECS,
-    EMPTY_PIECE,
+    EMPTY_SLICE,
     Codec,
-    Piece,
     VectorFormat,
+    VectorSlice,
     count_packed,
+    hash_slice,
     make_unpacker,
-    measure,
     pack,
 )
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
@@ -120,7 +120,7 @@ class Status(_Message, frozen=True, kw_only=True, omit_defaults=True):
     pace: Seconds = 0.0  # the measured time to send one vector
 
 
-class Committed(_Message, frozen=True, kw_only=True):
+class CommittedEntries(_Message, frozen=True, kw_only=True):
     """Committed entries in the payload; the sender's log reaches `height`."""
 
     height: Count
@@ -174,7 +174,7 @@ class Leave(_Message, frozen=True, kw_only=True):
 # consensus on one slot
 
 
-class Plan(_Fenced, frozen=True, kw_only=True):
+class StepPlan(_Fenced, frozen=True, kw_only=True):
     """The leader starts an attempt at a step by assigning samples and shard owners.
 
     `shares` are as in `StepRecord`. `gather_seconds` is the expected duration of the all-gather, or 0 if unknown.
@@ -189,7 +189,7 @@ class Plan(_Fenced, frozen=True, kw_only=True):
 
 
 class Resend(_Fenced, frozen=True, kw_only=True):
-    """Asks the proposer for this attempt's lost `Accept`, and for its `Plan` if `plan` is set."""
+    """Asks the proposer for this attempt's lost `Accept`, and for its `StepPlan` if `plan` is set."""
 
     plan: bool
 
@@ -203,7 +203,7 @@ class Shard(_Message, frozen=True, kw_only=True, omit_defaults=True):
     commitment: Commitment
     start: Count = 0
     relayed: bool = False
-    payload: Piece = EMPTY_PIECE
+    payload: VectorSlice = EMPTY_SLICE
 
     @property
     def size(self) -> int:
@@ -264,7 +264,7 @@ class Accept(_Fenced, frozen=True, kw_only=True):
     record: Record
 
 
-class Part(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
+class ResultPart(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
     """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements.
 
     The owner's `signature` covers `reduction.sum_message`, so any member may relay a part.
@@ -275,10 +275,10 @@ class Part(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
     start: Count
     size: Count
     signature: bytes = b""
-    payload: Piece = EMPTY_PIECE
+    payload: VectorSlice = EMPTY_SLICE
 
 
-class Vote(_Fenced, frozen=True, kw_only=True):
+class RecordVote(_Fenced, frozen=True, kw_only=True):
     """Paxos phase 2b. The sender holds the record's full result and accepts the record."""
 
     digest: bytes
@@ -298,11 +298,11 @@ class Promise(_Fenced, frozen=True, kw_only=True):
     ranges: dict[Name, Ranges] | None = None
 
 
-class Value(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
+class StagedResult(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
     """An accepted step and its result, retransmitted on request."""
 
     record: StepRecord
-    payload: Piece = EMPTY_PIECE
+    payload: VectorSlice = EMPTY_SLICE
 
     @property
     def size(self) -> int:
@@ -322,11 +322,23 @@ class LongBody(_Message, frozen=True, kw_only=True):
 
 
 FormationMessage = Hello | Genesis | GenesisVote | Welcome
-CatchUpMessage = Committed | Behind | StateRequest | StateOffer | ChunkRequest | Chunk | StateRelease
-Fenced = Plan | Resend | Computed | ContributionRequest | Report | Accept | Part | Vote | Prepare | Promise | Value
+CatchUpMessage = CommittedEntries | Behind | StateRequest | StateOffer | ChunkRequest | Chunk | StateRelease
+Fenced = (
+    StepPlan
+    | Resend
+    | Computed
+    | ContributionRequest
+    | Report
+    | Accept
+    | ResultPart
+    | RecordVote
+    | Prepare
+    | Promise
+    | StagedResult
+)
 Message = FormationMessage | CatchUpMessage | Fenced | Status | Leave | Shard | ShardAck
-BytesMessage = Committed | StateOffer | Chunk
-VectorMessage = Shard | Part | Value
+BytesMessage = CommittedEntries | StateOffer | Chunk
+VectorMessage = Shard | ResultPart | StagedResult
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(Message | LongBody)
@@ -352,7 +364,7 @@ def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
 
 def _encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
     if isinstance(message, VectorMessage):
-        bare = replace(message, payload=EMPTY_PIECE)
+        bare = replace(message, payload=EMPTY_SLICE)
         return _encoder.encode(bare), (pack(message.payload.values, message.size, codec),)
     if isinstance(message, BytesMessage):
         return _encoder.encode(replace(message, payload=())), message.payload
@@ -389,7 +401,7 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
     if isinstance(message, VectorMessage):
         values = np.empty(count_packed(len(payload), message.start, message.size, codec), vectors.DTYPE)
         fill = make_unpacker(io.BytesIO(payload).readinto, codec)
-        measured = measure(values, message.size, fill)
+        measured = hash_slice(values, message.size, fill)
         return replace(message, payload=measured)
     if isinstance(message, BytesMessage):
         return replace(message, payload=(memoryview(payload),))
@@ -399,17 +411,17 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
 
 
 def pack_entries(entries: Sequence[Entry]) -> Buffers:
-    """Serialize entries for `Committed` or `StateOffer`.
+    """Serialize entries for `CommittedEntries` or `StateOffer`.
 
-    Their number comes first. Each then has a length, a head with its record and commit proof, and its packed result.
-    Heads are encoded one by one, so that a receiver can stop at the first that is invalid.
+    Their number comes first. Each then has a length, a header with its record and commit proof, and its packed result.
+    Headers are encoded one by one, so that a receiver can stop at the first that is invalid.
     """
     buffers = [memoryview(_LENGTH.pack(len(entries)))]
     for entry in entries:
         result = _pack_result(entry)
-        head = _encoder.encode((Entry(entry.record, entry.commit_proof), len(result)))
+        header = _encoder.encode((Entry(entry.record, entry.commit_proof), len(result)))
         # Align the results, which the receiver uses in place.
-        buffers += [memoryview(_LENGTH.pack(len(head)) + head + _padding(len(head))), result]
+        buffers += [memoryview(_LENGTH.pack(len(header)) + header + _padding(len(header))), result]
         buffers.append(memoryview(_padding(len(result))))
     return tuple(buffer for buffer in buffers if len(buffer))
 
@@ -419,9 +431,9 @@ def _padding(size: int) -> bytes:
 
 
 def first_batch(entries: Sequence[Entry]) -> Sequence[Entry]:
-    """Return as many of the first entries as one `Committed` may hold, which is at least one."""
-    heads = (_encoder.encode((Entry(each.record, each.commit_proof), 2**62)) for each in entries)
-    fitting = itertools.takewhile(lambda size: size <= MAX_LONG_BODY, itertools.accumulate(map(len, heads)))
+    """Return as many of the first entries as one `CommittedEntries` may hold, which is at least one."""
+    headers = (_encoder.encode((Entry(each.record, each.commit_proof), 2**62)) for each in entries)
+    fitting = itertools.takewhile(lambda size: size <= MAX_LONG_BODY, itertools.accumulate(map(len, headers)))
     return entries[: max(1, len(list(fitting)))]
 
 
@@ -460,28 +472,28 @@ def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
     return [unpack_result(entry) for entry, _ in found], data[end:]
 
 
-def read_entries(payload: Buffers, max_head_bytes: float = math.inf) -> Iterator[tuple[Entry, int]]:
+def read_entries(payload: Buffers, max_header_bytes: float = math.inf) -> Iterator[tuple[Entry, int]]:
     """Decode the output of `pack_entries` lazily.
 
     Yields:
         Each entry, whose result is still packed, and the offset in the payload at which the entry ends.
 
     Raises:
-        MalformedMessageError: The payload is malformed, or the heads together exceed `max_head_bytes`.
+        MalformedMessageError: The payload is malformed, or the headers together exceed `max_header_bytes`.
     """
     data = _joined(payload)
     end = _LENGTH.size
     for _ in range(int.from_bytes(data[:end])):
-        head_start = end + _LENGTH.size
-        head_size = int.from_bytes(data[end:head_start])
-        if head_size > min(max_head_bytes, MAX_LONG_BODY):
+        header_start = end + _LENGTH.size
+        header_size = int.from_bytes(data[end:header_start])
+        if header_size > min(max_header_bytes, MAX_LONG_BODY):
             raise MalformedMessageError("the records of committed entries are too large")
-        max_head_bytes -= head_size
+        max_header_bytes -= header_size
         try:
-            entry, result_size = _entry.decode(data[head_start : head_start + head_size])
+            entry, result_size = _entry.decode(data[header_start : header_start + header_size])
         except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedMessageError(f"cannot decode committed entries: {error}") from error
-        start = head_start + head_size + len(_padding(head_size))
+        start = header_start + header_size + len(_padding(header_size))
         end = start + result_size + len(_padding(result_size))
         if end > len(data):
             raise MalformedMessageError(f"committed entries need {end} bytes, but the payload has {len(data)}")

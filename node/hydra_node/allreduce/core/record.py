@@ -76,7 +76,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
     `norms` holds the signed L2 norm of each contribution, from which the clip factors follow.
     `shares` holds the relative size of each owner's shard; if empty, all are equal. `sum_signatures` holds the
-    owners' signatures of the result's `shards`, in order (see `reduction.unsigned_shards`). `shard_limits` holds
+    owners' signatures of the result's `shards`, in order (see `reduction.find_unsigned_owners`). `shard_limits` holds
     the largest L2 norm of each of those shards; if empty, only the whole result is bounded (see `tensor.bounds`).
     """
 
@@ -293,7 +293,7 @@ def commitment_message(  # noqa: PLR0917 - the order is the one in which the fie
     )
 
 
-def validly_signed(
+def find_valid_signers(
     record: StepRecord, verify: Callable[[str, bytes, bytes], bool], *, allow_unknown_state: bool = False
 ) -> set[str]:
     """Return the contributors that signed what a well-formed record says about them, including its state.

@@ -41,7 +41,7 @@ class Learner:
         self._previous: str | None = None
         self._requested_at: float | None = None
         self._timeout = self._min_timeout = MIN_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
-        self._head: int | None = None
+        self._donor_height: int | None = None
         self._sent_ready = False
         self._result_seconds = math.inf
         self._epoch = 0
@@ -88,14 +88,14 @@ class Learner:
         first step if it still had to download that result. Training does go on during the download of a snapshot,
         unless results pile up faster than it arrives.
         """
-        has_donor = self._head is not None or self._donor in self._receiving
-        outgrown = self._transfer.outgrown_snapshot(self._head or 0)
+        has_donor = self._donor_height is not None or self._donor in self._receiving
+        outgrown = self._transfer.outgrown_snapshot(self._donor_height or 0)
         if outgrown is not None or (has_donor and self._transfer.is_idle):
             self._context.send(sorted(self._leaders(outgrown or log)), msgspec.structs.replace(status, pause=True))
 
     def advance(self, log: Log, status: Status, now: float) -> None:
         """Request missing entries, and admission to the view once nearly caught up."""
-        missing = math.inf if self._head is None else self._head - log.height
+        missing = math.inf if self._donor_height is None else self._donor_height - log.height
         if missing > 0:
             self._request_entries(status, now)
         # A member counts toward the quorum at once, so one that is admitted far behind could hold up every step.
@@ -127,26 +127,26 @@ class Learner:
             self._result_seconds = now - self._requested_at
         self._receiving.pop(peer, None)
 
-    def observe(self, sender: str, head: int, log: Log, grew: bool, now: float) -> None:
-        """Record the donor's height `head`, and complete the pending request unless the message is merely a push."""
+    def observe(self, sender: str, donor_height: int, log: Log, grew: bool, now: float) -> None:
+        """Record the donor's height, and complete the pending request unless the message is merely a push."""
         if sender != self._donor:
             return
-        self._head = head
-        if self._requested_at is not None and (grew or head <= log.height):
+        self._donor_height = donor_height
+        if self._requested_at is not None and (grew or donor_height <= log.height):
             self._timeout = max(self._min_timeout, 2 * (now - self._requested_at))
             self._requested_at = None
 
     def follow(self, peer: str, duration: float) -> None:
         """Follow the donor of a snapshot that took `duration` seconds; it retains the subsequent entries."""
         self._previous = self._donor = peer
-        self._head = self._requested_at = None
+        self._donor_height = self._requested_at = None
         # A result is no larger than a snapshot, and a premature retry would only delay it.
         self._timeout = max(self._timeout, duration)
 
     def observe_height(self, height: int) -> None:
         """Record that the swarm has reached `height`."""
-        if self._head is not None:
-            self._head = max(self._head, height)
+        if self._donor_height is not None:
+            self._donor_height = max(self._donor_height, height)
 
     def on_peer_down(self, peer: str) -> None:
         self._receiving.pop(peer, None)
@@ -181,7 +181,7 @@ class Learner:
         order = [peer for peer in order if peer not in self._context.down] or order
         index = order.index(self._previous) + 1 if self._previous in order else 0
         self._previous = self._donor = order[index % len(order)] if order else None
-        self._head = self._requested_at = None
+        self._donor_height = self._requested_at = None
 
 
 class CatchUp:
@@ -198,7 +198,7 @@ class CatchUp:
         if isinstance(message, msg.BytesMessage | msg.Behind):
             replica.saw_active_member(now)  # other restarted peers send only heartbeats and requests
         match message:
-            case msg.Committed():
+            case msg.CommittedEntries():
                 self._append_entries(sender, message, local_log, now)
             case msg.Behind():
                 self.learner.observe(sender, message.height, local_log, grew=True, now=now)
@@ -236,7 +236,7 @@ class CatchUp:
             self.learner.observe_height(height)
             self.learner.advance(local_log, self._replica.status(local_log), now)
 
-    def _append_entries(self, sender: str, message: msg.Committed, local_log: Log, now: float) -> None:
+    def _append_entries(self, sender: str, message: msg.CommittedEntries, local_log: Log, now: float) -> None:
         before = local_log.height
         for packed, _ in msg.read_entries(message.payload, msg.MAX_LONG_BODY):
             if packed.result:

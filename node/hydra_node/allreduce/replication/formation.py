@@ -241,7 +241,7 @@ class Formation:
             self._finish_bootstrap(now)
         else:
             self._replica.detector.observe_incarnation(local_log.view, sender, message.incarnation)
-            self._context.send((sender,), msg.Welcome(entry=local_log.lineage[0]))
+            self._context.send((sender,), msg.Welcome(entry=local_log.view_entries[0]))
 
     def _finish_bootstrap(self, now: float) -> None:
         if self.bootstrap.entry is not None:
@@ -274,7 +274,9 @@ class Formation:
     def _begin_epoch(self, entry: Entry, local_log: Log, now: float) -> None:
         former_peers = self._replica.peers
         local_log.append(entry)
-        self._context.send(former_peers, msg.Committed(height=local_log.height, payload=msg.pack_entries([entry])))
+        self._context.send(
+            former_peers, msg.CommittedEntries(height=local_log.height, payload=msg.pack_entries([entry]))
+        )
         # Pending join requests belong to the previous epoch.
         self._context.joining.clear()
         self._replica.advance(local_log, entry, now)

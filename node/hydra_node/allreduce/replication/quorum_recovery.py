@@ -72,7 +72,7 @@ class QuorumRecovery:
         members = log.view.members
         record = self._proposed
         fresh = now < self._proposed_at + self._context.options.failure_timeout
-        if record is None or record.previous_digest != log.head or not fresh:
+        if record is None or record.previous_digest != log.last_digest or not fresh:
             # All peers may have forgotten an earlier proposal; clock-derived epoch numbers avoid reuse.
             epoch = max(log.view.epoch + 1, self._voted_epoch + 1, self._context.incarnation // MINUTE)
             if self._excused and self._context.me in members:
@@ -103,7 +103,7 @@ class QuorumRecovery:
     def on_vote(self, sender: str, vote: GenesisVote, log: Log) -> Entry | None:
         """Count a vote, and return the epoch's first entry once all members have agreed."""
         record = self._proposed
-        if record is None or record.previous_digest != log.head or vote.digest != records.digest(record):
+        if record is None or record.previous_digest != log.last_digest or vote.digest != records.digest(record):
             return None
         self._voters.add(sender)
         if not set(log.view.members) <= {*self._voters, *self._excused}:

@@ -204,8 +204,8 @@ class Replica:
         context = self.context
         slot = self.slot
         self.measure_upload(now)
-        context.observed_seconds = {} if context.stopwatch is None else context.stopwatch.seconds(record)
-        context.stopwatch = None
+        context.observed_seconds = {} if context.timer is None else context.timer.seconds(record)
+        context.timer = None
         context.admitted.clear()
         context.speeds.on_step(set(record.members))
         if slot is not None and slot.reduction is not None:

@@ -99,7 +99,7 @@ class Donor:
         if follower is not None and follower.snapshot is None:
             follower.needed_from = height
             follower.next_height = height + len(batch)
-        self._context.send((peer,), msg.Committed(height=log.height, payload=msg.pack_entries(batch)))
+        self._context.send((peer,), msg.CommittedEntries(height=log.height, payload=msg.pack_entries(batch)))
 
     def _is_snapshot_smaller(self, log: Log, first: Entry) -> bool:
         """Return whether the results from the entry `first` onward take clearly longer to send than the state."""
@@ -115,7 +115,7 @@ class Donor:
             # One that has just taken part in its first step has the result already.
             caught_up = [peer for peer in caught_up if peer not in record.contributors]
         if caught_up:
-            self._context.send(caught_up, msg.Committed(height=log.height, payload=msg.pack_entries([entry])))
+            self._context.send(caught_up, msg.CommittedEntries(height=log.height, payload=msg.pack_entries([entry])))
         # A diverged member does not contribute until it has installed its snapshot.
         active = log.view.members if isinstance(record, ViewRecord) else record.contributors
         for peer, follower in list(self.followers.items()):
@@ -143,7 +143,7 @@ class Donor:
 
     def on_snapshot_taken(self, log: Log | None, step: int, state: memoryview, now: float) -> None:
         """Offer the state before `step` to the peers that wait for it."""
-        # Training went on during the copy, so the proof must be that of the copied step and not of the log's head.
+        # Training went on during the copy, so the proof must be that of the copied step and not of the latest step.
         commit_point = log.commit_point(step) if log is not None else None
         if log is not None and commit_point is not None:
             snapshot = _Snapshot(step, commit_point, state)
@@ -177,7 +177,7 @@ CHUNK_TIMEOUT_HEARTBEATS = 8
 """Heartbeats without a chunk before requests are retried."""
 CHUNKS = 16  # per snapshot, unless they would be smaller than MIN_CHUNK or larger than MAX_CHUNK
 MIN_CHUNK = 4 * 1024
-WINDOW = 4  # chunks in flight
+CHUNKS_IN_FLIGHT = 4  # chunks in flight
 SNAPSHOT_VECTORS = 24  # weights and two moments in float32, measured in 4-bit vectors
 
 
@@ -194,7 +194,7 @@ class _Requested:
 
 @dataclass(slots=True)
 class _Downloading:
-    """The snapshot at the head of `log`, as it arrives in `state`."""
+    """The snapshot at the end of `log`, as it arrives in `state`."""
 
     donor: str
     log: Log
@@ -213,7 +213,7 @@ class _Downloading:
         """Return the requests that fill the window. Even an empty snapshot has one chunk."""
         size = len(self.state)
         length = min(MAX_CHUNK, max(MIN_CHUNK, size // CHUNKS))
-        starts = range(self.requested_bytes, max(1, size), length)[: WINDOW - len(self.pending)]
+        starts = range(self.requested_bytes, max(1, size), length)[: CHUNKS_IN_FLIGHT - len(self.pending)]
         for start in starts:
             self.pending[start] = msg.ChunkRequest(step=self.log.step, start=start, stop=min(size, start + length))
             self.requested_bytes += length
@@ -275,12 +275,12 @@ class StateTransfer:
         """Whether no snapshot is requested or arriving."""
         return isinstance(self._phase, _Idle)
 
-    def outgrown_snapshot(self, head: int) -> Log | None:
-        """Return the log of the arriving snapshot, if the results from there to the height `head` are as large."""
+    def outgrown_snapshot(self, donor_height: int) -> Log | None:
+        """Return the log of the arriving snapshot, if the results from there to `donor_height` are as large."""
         download = self._phase
         if not isinstance(download, _Downloading):
             return None
-        backlog_bytes = (head - download.log.height) * self._context.result_bytes(download.log)
+        backlog_bytes = (donor_height - download.log.height) * self._context.result_bytes(download.log)
         return download.log if backlog_bytes >= max(BATCH_BYTES, len(download.state)) else None
 
     def begin_update(self) -> None:
@@ -480,7 +480,7 @@ class StateTransfer:
         - Older: no retry would arrive in time, so roll back to the offered log and replay the later steps.
         """
         mine = local_log.commit_point(offered.step)
-        if mine is None or mine.head != offered.head:
+        if mine is None or mine.last_digest != offered.last_digest:
             return offered if (offered.view.epoch, offered.height) > (local_log.view.epoch, local_log.height) else None
         if not self._needs_snapshot:
             # A peer merely claimed that this member is behind: keep the locally computed state.

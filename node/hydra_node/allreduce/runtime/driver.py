@@ -36,10 +36,10 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import (
     CODECS,
     Codec,
-    Piece,
+    VectorSlice,
     count_packed,
+    hash_slice,
     make_unpacker,
-    measure,
     quantize,
     rounding_key,
 )
@@ -56,7 +56,7 @@ from hydra_node.system.logs import bind_context
 log = logging.getLogger(__name__)
 
 
-def reduce_shard(work: Sum, codec: Codec) -> Piece:
+def reduce_shard(work: Sum, codec: Codec) -> VectorSlice:
     """Compute the weighted sum and quantize it. Bit-identical on every machine."""
     chunk_length = vectors.chunk_length(work.size)
 
@@ -65,7 +65,7 @@ def reduce_shard(work: Sum, codec: Codec) -> Piece:
         vectors.sum_into(chunk, parts, work.weights)
         codec.round(chunk, (rounding_key(work.step), work.start + at))
 
-    return measure(np.empty(work.length, DTYPE), work.size, fill)
+    return hash_slice(np.empty(work.length, DTYPE), work.size, fill)
 
 
 MIN_DISCOVERY_SECONDS = 0.25
@@ -158,9 +158,9 @@ class Collective:
     # public API
 
     @property
-    def lineage(self) -> Sequence[Entry]:
+    def view_entries(self) -> Sequence[Entry]:
         """All committed views since genesis with their commit proofs, as needed to verify later commit proofs."""
-        return () if self._member.log is None else tuple(self._member.log.lineage)
+        return () if self._member.log is None else tuple(self._member.log.view_entries)
 
     @property
     def role(self) -> MemberRole:
@@ -337,7 +337,7 @@ class Collective:
         if self._context.is_banned(peer):
             bare, _ = msg.decode_body(message.body, len(message.payload), io.BytesIO(message.payload).readinto)
             # The view change that removes a peer may need its vote.
-            if not isinstance(bare, msg.Vote | msg.Promise):
+            if not isinstance(bare, msg.RecordVote | msg.Promise):
                 return
         try:
             if len(message.payload) > MAX_INLINE_BYTES:
@@ -360,10 +360,10 @@ class Collective:
             if 0 < size < message.size:
                 raise MalformedMessageError(f"a vector has {message.size} elements", expected=f"at most {size}")
             length = count_packed(payload.size - used, message.start, message.size, self._codec)
-            measured = measure(np.empty(length, DTYPE), message.size, make_unpacker(payload.read_into, self._codec))
+            measured = hash_slice(np.empty(length, DTYPE), message.size, make_unpacker(payload.read_into, self._codec))
             message = msgspec.structs.replace(message, payload=measured)
         elif isinstance(message, msg.BytesMessage):
-            if isinstance(message, msg.Committed):
+            if isinstance(message, msg.CommittedEntries):
                 self._loop.call_soon_threadsafe(self._feed, ev.ReceivingEntries(peer, payload.size))
             message = msgspec.structs.replace(message, payload=(payload.read(),))
         self._loop.call_soon_threadsafe(self._feed, ev.Received(peer, message))
@@ -450,7 +450,7 @@ class Collective:
                     return ev.Tick()
                 vector = contribution.vector
                 key = rounding_key(step, ranges)
-                measured = await asyncio.to_thread(lambda: measure(quantize(vector, self._codec, key), len(vector)))
+                measured = await asyncio.to_thread(lambda: hash_slice(quantize(vector, self._codec, key), len(vector)))
                 return ev.Contributed(step, ranges, contribution, measured, self._state_digest)
             case ev.Apply() if not self._has_state:
                 return ev.RestoreFailed()

@@ -54,7 +54,7 @@ class _Lane:
             return
         if key:
             self.keys[key] = now
-        if isinstance(message, msg.Part):
+        if isinstance(message, msg.ResultPart):
             self.newest = max(self.newest, (message.view, message.height, message.attempt))
         if isinstance(message, msg.Shard):
             self.step = message.commitment.step
@@ -69,7 +69,7 @@ class _Lane:
         """Return whether a shard or part is superseded by one of a later step, attempt or sum in the queue."""
         if isinstance(message, msg.Shard):
             return message.commitment.step != self.step
-        if not isinstance(message, msg.Part):
+        if not isinstance(message, msg.ResultPart):
             return False
         view, height, attempt = self.newest
         if message.view < view or (message.height == height and message.attempt < attempt):
@@ -147,7 +147,7 @@ class SendQueue:
         while True:
             message = await lane.queue.get()
             try:
-                if large and isinstance(message, msg.Part):
+                if large and isinstance(message, msg.ResultPart):
                     await self._wait_for_shards()
                 if not lane.is_outdated(message):
                     await self._send(peer, message, large)
@@ -201,14 +201,14 @@ def _key(message: msg.Message) -> _Key:
     match message:
         case msg.Shard():
             return msg.Shard, message.commitment.signature, message.start, len(message.payload), message.relayed
-        case msg.Value():
+        case msg.StagedResult():
             # Ignore the requesting attempt: on a slow link one transfer outlasts several attempts.
-            return msg.Value, message.height, message.view, message.record.attempt
-        case msg.Part():
-            return msg.Part, message.height, message.view, message.attempt, message.owner, message.spec_id
+            return msg.StagedResult, message.height, message.view, message.record.attempt
+        case msg.ResultPart():
+            return msg.ResultPart, message.height, message.view, message.attempt, message.owner, message.spec_id
         case msg.Chunk():
             return msg.Chunk, message.step, message.start
-        case msg.Committed():
-            return (msg.Committed,)
+        case msg.CommittedEntries():
+            return (msg.CommittedEntries,)
         case _:
             return ()

@@ -4,7 +4,7 @@ The producer of a contribution or result quantizes it once, and it remains a flo
 lossless, so digests, sums and votes work as for any other vector. Rounding is stochastic (Alistarh et al. 2017, QSGD)
 and seeded, so it is unbiased without any carried state, and an auditor's replay rounds to the same bits.
 
-Members exchange and reduce a vector in slices, each a `Piece`. Its bytes are scanned once, off the event loop. After
+Members exchange and reduce a vector in parts, each a `VectorSlice`. Its bytes are scanned once, in a thread. After
 that the protocol handles only digests and norms.
 """
 
@@ -21,7 +21,7 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector
 
 
-class Piece:
+class VectorSlice:
     """Immutable, chunk-aligned `values`, with `digests` and squared `norms` for every `chunk` elements."""
 
     __slots__ = ("chunk", "digests", "norms", "values")
@@ -41,23 +41,23 @@ class Piece:
         squared = sum(self.norms) if self.norms else vectors.squared_norm(self.values)
         return math.inf if math.isnan(squared) else math.sqrt(squared)
 
-    def part(self, start: int, stop: int) -> "Piece":
+    def part(self, start: int, stop: int) -> "VectorSlice":
         """Return a zero-copy slice; `start` and `stop` must be chunk boundaries."""
         first, last = start // self.chunk, -(-stop // self.chunk)
-        return Piece(self.values[start:stop], self.chunk, self.digests[first:last], self.norms[first:last])
+        return VectorSlice(self.values[start:stop], self.chunk, self.digests[first:last], self.norms[first:last])
 
 
 Fill = Callable[[Vector, int], None]
 
-EMPTY_PIECE = Piece(np.empty(0, DTYPE), 1, (), ())
+EMPTY_SLICE = VectorSlice(np.empty(0, DTYPE), 1, (), ())
 
 
-def unmeasured(values: Vector) -> Piece:
+def unhashed_slice(values: Vector) -> VectorSlice:
     """Wrap outgoing values without hashing them; the receiver does that."""
-    return Piece(values, 1, (), ())
+    return VectorSlice(values, 1, (), ())
 
 
-def measure(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *, norms: bool = True) -> Piece:
+def hash_slice(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *, norms: bool = True) -> VectorSlice:
     """Compute the chunk digests, and optionally norms, of a slice of a vector of `size` elements in one pass.
 
     `fill(chunk, offset)` first writes each chunk, so that it is hashed while still in the CPU cache.
@@ -70,7 +70,7 @@ def measure(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *, n
         digests.append(blake3(vectors.raw(part)).digest())
         if norms:
             squares.append(vectors.squared_norm(part))
-    return Piece(values, chunk, tuple(digests), tuple(squares))
+    return VectorSlice(values, chunk, tuple(digests), tuple(squares))
 
 
 BLOCK = 128
@@ -121,8 +121,8 @@ class Blockwise:
         codes = (np.clip(levels, -self._top, self._top) + self._top).astype(np.uint8).reshape(-1)
         if self._per_byte == 2:
             codes = codes[0::2] | codes[1::2] << np.uint8(4)
-        head = (scales.view("<u4") >> 16).astype(_SCALE).tobytes()
-        return memoryview(head + codes[: self.size(len(chunk)) - len(head)].tobytes())
+        scale_bytes = (scales.view("<u4") >> 16).astype(_SCALE).tobytes()
+        return memoryview(scale_bytes + codes[: self.size(len(chunk)) - len(scale_bytes)].tobytes())
 
     def unpack(self, data: memoryview, out: Vector) -> None:
         blocks = -(-len(out) // BLOCK)

@@ -8,10 +8,10 @@ import numpy as np
 
 from hydra_node.allreduce.core.workload import StepConstraints
 from hydra_node.batching.arrays import FloatArray
-from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, Items
+from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, StepSamples
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.batching.water_filling import Batch
+from hydra_node.batching.water_filling import GlobalBatch
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import (
     MAX_PLANNED_RETRIES,
@@ -86,7 +86,7 @@ class SamplePlanner:
 
     def __init__(self, shares: str, global_batch: int, micro_batch: int = 1, costs: SampleCosts | None = None) -> None:
         self._shares = BatchPlanner(shares)
-        self._batch = Batch(global_batch, micro_batch)
+        self._batch = GlobalBatch(global_batch, micro_batch)
         self._costs = costs
 
     def plan(
@@ -101,7 +101,7 @@ class SamplePlanner:
         for retry in sampler_state.retries:
             if retry.peer in members:
                 missed_by[(retry.start <= positions) & (positions < retry.stop)] = members.index(retry.peer)
-        owners = np.array(self._shares.assign(Items(self._costs.at(pending), missed_by), members, telemetry))
+        owners = np.array(self._shares.assign(StepSamples(self._costs.at(pending), missed_by), members, telemetry))
         return {member: merge_ranges((at, at + 1) for at in positions[owners == member].tolist()) for member in members}
 
     def work(self, ranges: Ranges) -> int:

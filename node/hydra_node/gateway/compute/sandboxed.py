@@ -5,7 +5,7 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.engine import profiler
 from hydra_node.gateway.compute import download
-from hydra_node.runner.sandboxed import opened_program, using_the_disk
+from hydra_node.runner.sandboxed import opened_program, report_disk_errors
 
 
 def check_fits() -> None:
@@ -19,6 +19,6 @@ def prepare_download() -> tuple[download.DownloadSummary, dict[str, NDArray[np.u
     Returns:
         The two fields of a `Download`. The parts are NumPy arrays, because those leave a sandbox without a copy.
     """
-    with using_the_disk():
+    with report_disk_errors():
         prepared = download.prepare_download(opened_program())
     return prepared.summary, {name: np.frombuffer(part, np.uint8) for name, part in prepared.parts.items()}

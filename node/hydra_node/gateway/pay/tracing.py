@@ -25,7 +25,7 @@ from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job_files import StoredJob
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError, read_evidence
-from hydra_node.runner.accusations import evidence_limit, parse_evidence
+from hydra_node.runner.accusations import max_evidence_bytes, parse_evidence
 from hydra_node.runner.replay import sampler_after
 from hydra_node.runner.sandbox import JobSandbox
 
@@ -81,7 +81,7 @@ def trace(ipfs: IpfsClient, ledger: BrowserLedger, job: StoredJob, peer: str, ci
         HydraError: The evidence is unavailable, or this machine cannot run the job at present.
     """
     try:
-        evidence = read_evidence(ipfs, cid, evidence_limit(job.spec))
+        evidence = read_evidence(ipfs, cid, max_evidence_bytes(job.spec))
         with JobSandbox(extra_seconds=EXTRA_SECONDS) as sandbox:
             model, samples = sandbox.open(ipfs, job.spec, WorkerOptions())
             charge, state = parse_evidence(evidence, model)

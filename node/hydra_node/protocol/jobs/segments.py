@@ -16,9 +16,9 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.commit_proof import DOMAIN
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.errors import InvalidRecordError
-from hydra_node.allreduce.reduction import unsigned_shards
+from hydra_node.allreduce.reduction import find_unsigned_owners
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import measure
+from hydra_node.allreduce.tensor.codec import hash_slice
 from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
@@ -61,7 +61,7 @@ class SignedStep(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, record: StepRecord, result: vectors.Vector) -> Self:
         """Build the signed step from a step's `record` and its summed gradient `result`, whose chunks it hashes."""
-        return cls(record, measure(result, len(result), norms=False).digests)
+        return cls(record, hash_slice(result, len(result), norms=False).digests)
 
     def metrics(self) -> StepMetrics:
         """Return the step's mean training loss: its trainers' signed losses, weighted by their numbers of samples."""
@@ -113,7 +113,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
     # The names in `ranges` become part of the state, whose size must stay bounded.
     if not all(peer in trainers for peer in (*record.contributors, *record.shards, *record.ranges)):
         raise InvalidStepError(f"step {record.step} names a peer without stake or without a seat in the job")
-    if not record.state_digest or records.validly_signed(record, SignatureVerifier().verify) != set(
+    if not record.state_digest or records.find_valid_signers(record, SignatureVerifier().verify) != set(
         record.contributors
     ):
         raise InvalidStepError(f"step {record.step} lacks a contributor's signature")
@@ -121,7 +121,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
     has_all_chunks = len(step.chunks) == math.ceil(size / vectors.chunk_length(size))
     if not has_all_chunks or vectors.combine(size, step.chunks) != record.result_digest:
         raise InvalidStepError(f"the chunks of step {record.step} are not those of its result")
-    if unsigned_shards(record, step.chunks, SignatureVerifier().verify):
+    if find_unsigned_owners(record, step.chunks, SignatureVerifier().verify):
         raise InvalidStepError(f"step {record.step} lacks the signature of a shard's owner")
 
 

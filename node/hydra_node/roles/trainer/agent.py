@@ -38,7 +38,7 @@ from hydra_node.protocol.settlements import AccusationVerdict, InvalidSettlement
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import JOB_FAULTS, ChosenJob, DroppedJobs, JobFinder
-from hydra_node.roles.trainer.session import GaveUp, TrainingSession
+from hydra_node.roles.trainer.session import StopReason, TrainingSession
 from hydra_node.runner import disk
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
@@ -214,7 +214,7 @@ class Trainer:
     @property
     def has_moved_on(self) -> bool:
         """Whether `run` has ended early, because this job has no work for the trainer and another job does."""
-        return self._session.gave_up is GaveUp.MOVED_ON
+        return self._session.stop_reason is StopReason.MOVED_ON
 
     async def run(self) -> None:
         """Join, train and claim. Safe to cancel or kill at any time: a new trainer resumes from the chain.
@@ -232,7 +232,7 @@ class Trainer:
             while await self._wait_until_available():
                 async with self._computing():
                     if session.needs_seat:  # a hosted network gives the samples only to the job's trainers
-                        await session.try_out_once_seated(self._finder)
+                        await session.benchmark_once_seated(self._finder)
                         continue
                     async with session.loaded(self._options.worker):
                         # The committee begins each launch at the head, which is the last step that it has certified.
@@ -307,7 +307,7 @@ class Trainer:
                     await self._monitor.next_poll()
                     yield
                 except asyncio.CancelledError:
-                    await self._say_goodbye()
+                    await self._handle_interruption()
                     raise
 
     async def _wait_until_available(self) -> bool:
@@ -337,7 +337,7 @@ class Trainer:
 
     async def _drop(self, reason: str) -> None:
         """Stop training for good. This trainer stays online, to claim the pay for its earlier work."""
-        self._session.gave_up = GaveUp.DROPPED
+        self._session.stop_reason = StopReason.DROPPED
         await asyncio.to_thread(DroppedJobs(self._options.folder, self._client).add, self._job_id, reason)
         self._report(Notice(f"dropped job {self._job_id}: {reason}", Topic.JOB_FAILED))
 
@@ -362,7 +362,7 @@ class Trainer:
                 await decided
             elif other := await race(decided, monitor.retry(lambda: self._finder.until_seat_elsewhere(self.job))):
                 self._report(Notice(f"job {job_id} gave this trainer no place; job {other} has one", Topic.MOVED_ON))
-                session.gave_up = GaveUp.MOVED_ON
+                session.stop_reason = StopReason.MOVED_ON
                 return
 
             if self._host.peer_id in monitor.active:
@@ -387,7 +387,7 @@ class Trainer:
             if not had_begun:
                 # The validator or the other trainers may only be offline, so time alone is no reason to leave.
                 if await self._monitor.retry(lambda: self._finder.seat_elsewhere(self._job_id, frees_stake=True)):
-                    self._session.gave_up = GaveUp.NEVER_BEGAN
+                    self._session.stop_reason = StopReason.NEVER_BEGAN
                     return
                 continue
             # To leave now would be final and free no stake, so whoever stalled the job would have its pay to itself.
@@ -395,7 +395,7 @@ class Trainer:
             if other := await self._monitor.retry(lambda: self._finder.seat_elsewhere(self._job_id)):
                 self._finder.defer(self._job_id, spent=0.0)  # or it would come first again, as a job in progress
                 self._report(Notice(f"job {self._job_id} has stalled; job {other} has a free place", Topic.MOVED_ON))
-                self._session.gave_up = GaveUp.MOVED_ON
+                self._session.stop_reason = StopReason.MOVED_ON
                 return
 
     def _formation_seconds(self) -> float:
@@ -407,13 +407,13 @@ class Trainer:
     async def _stop_working(self) -> None:
         """Leave a job that is given up, and say what happens next. Raises RegistrationError if it never began."""
         job_id = self._job_id
-        gave_up = self._session.gave_up
+        stop_reason = self._session.stop_reason
         self._session.unload()
-        if gave_up is GaveUp.NEVER_BEGAN:
+        if stop_reason is StopReason.NEVER_BEGAN:
             if await self._monitor.retry(lambda: asyncio.to_thread(registration.leave_if_unused, self._client, job_id)):
                 raise registration.RegistrationError("too few trainers joined, so this one left for another job")
             raise registration.RegistrationError("it began just as this trainer was leaving, so it is tried again")
-        if gave_up is GaveUp.DROPPED:
+        if stop_reason is StopReason.DROPPED:
             await self._session.hand_over()  # so that its last steps are certified while it is still a trainer
             await self._monitor.retry(lambda: asyncio.to_thread(registration.leave, self._client, job_id))
             if not await self._monitor.retry(lambda: asyncio.to_thread(registration.has_joined, self._client, job_id)):
@@ -430,7 +430,7 @@ class Trainer:
         self._report(Notice(text, Topic.AWAITING_SETTLEMENT))
         self.idle.set()
 
-    async def _say_goodbye(self) -> None:
+    async def _handle_interruption(self) -> None:
         """After an interruption, leave a job that is still unused. Otherwise hand over, and say how to resume."""
         job_id = self._job_id
         is_unused = not self._has_begun() or self._host.peer_id in self._monitor.enrollment.applicants

@@ -44,7 +44,7 @@ from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, RETRY_SECONDS, TICK_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.spreading import FULL_JOB_PATIENCE, SeatSearch
+from hydra_node.roles.trainer.seat_search import FULL_JOB_PATIENCE, SeatSearch
 from hydra_node.runner import disk
 from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
 from hydra_node.session.recovery import Recovery, is_disk_full, transient_cause
@@ -108,7 +108,7 @@ class ChosenJob(NamedTuple):
         sandbox: The sandbox that has reproduced the job's first gradient. The trainer must close it.
         fault: If not empty, why the job is dropped. This wallet has had a seat in it, and must leave and claim.
         needs_seat: Whether a hosted network withholds the samples until this wallet has a seat. The speed is then
-            unknown, and the trainer must call `JobFinder.try_out` once it is seated.
+            unknown, and the trainer must call `JobFinder.benchmark` once it is seated.
     """
 
     job: StoredJob
@@ -305,7 +305,7 @@ class JobFinder:
                 if is_new and self.host.node.admission is not None:  # a hosted network
                     await self._require_worthwhile(job, _BEST_SPEED)
                     return ChosenJob(job, math.inf, sandbox, needs_seat=True)
-                return ChosenJob(job, await self.try_out(job, sandbox, is_new=is_new), sandbox)
+                return ChosenJob(job, await self.benchmark(job, sandbox, is_new=is_new), sandbox)
             except BaseException as error:
                 sandbox.close()
                 if not isinstance(error, JOB_FAULTS):
@@ -332,7 +332,7 @@ class JobFinder:
                 text += f", and up to {decimal(later)} of samples while training"
             self.report(Notice(text, Topic.FETCHING, job=job_id))
 
-    async def try_out(self, job: StoredJob, sandbox: JobSandbox, *, is_new: bool) -> float:
+    async def benchmark(self, job: StoredJob, sandbox: JobSandbox, *, is_new: bool) -> float:
         """Fetch a job into a sandbox, check this machine's arithmetic, and return its samples/s. Raises HydraError.
 
         For a job that `is_new` to this wallet, it raises RegistrationError if that speed does not earn enough.
@@ -369,7 +369,7 @@ class JobFinder:
         require_feasible(client, job_id, spec.steps * spec.global_batch)
         staked = free_stake(client.history, client.address)
         registration.require_stake(client, job_id, staked, self.options.planned_stake(client))
-        inputs = disk.Inputs.of(spec, input_bytes(self.host.ipfs, spec))
+        inputs = disk.StoredInputs.of(spec, input_bytes(self.host.ipfs, spec))
         disk.require_room(self.host.store, trainer_disk_bytes(spec, inputs.nbytes), inputs)
         return inputs.missing_bytes(self.host.store)
 

@@ -41,7 +41,14 @@ from hydra_node.protocol.jobs.job_files import StoredJob, pin_inputs, swarm_id
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
-from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, PeerJournals, protocol_of, serve_journal
+from hydra_node.runner.journal import (
+    Journal,
+    JournalStatus,
+    PeerActivity,
+    PeerJournals,
+    journal_protocol,
+    serve_journal,
+)
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.terminal import pluralize
 
@@ -65,7 +72,7 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     return CollectiveOptions().straggler_factor * compute + upload
 
 
-class GaveUp(Enum):
+class StopReason(Enum):
     """Why a trainer has stopped working on an unfinished job."""
 
     NEVER_BEGAN = auto()
@@ -108,13 +115,13 @@ class TrainingSession:
     Attributes:
         samples_per_s: This machine's speed in the job, within its CPU limit.
         credited: This trainer's samples in the steps so far, certified or not.
-        gave_up: Why the trainer has stopped, if it has. Setting it ends the training.
+        stop_reason: Why the trainer has stopped, if it has. Setting it ends the training.
         needs_seat: Whether the job is still to be tried out, which takes a seat. See `ChosenJob`.
     """
 
     def __init__(self, host: Host, monitor: JobMonitor, chosen: ChosenJob, options: TrainerOptions) -> None:
         self.credited = 0
-        self.gave_up: GaveUp | None = None
+        self.stop_reason: StopReason | None = None
         self.needs_seat = chosen.needs_seat
         self._host = host
         self._monitor = monitor
@@ -124,7 +131,7 @@ class TrainingSession:
         self.samples_per_s = chosen.samples_per_s
         self._folder = options.folder / f"job-{monitor.job_id}"
         self._journal = Journal(self._folder / "journal")
-        self._protocol = protocol_of(swarm_id(monitor.client, monitor.job_id, 0))
+        self._protocol = journal_protocol(swarm_id(monitor.client, monitor.job_id, 0))
         self._sources = PeerJournals(host, self._protocol, self._spec)
         self._grace = grace_seconds(self._spec, chosen.samples_per_s)
         self._sandbox = chosen.sandbox
@@ -137,7 +144,7 @@ class TrainingSession:
     @property
     def wants_work(self) -> bool:
         """Whether the job has uncertified steps that this trainer would work on."""
-        return self._has_work() and self.gave_up is None
+        return self._has_work() and self.stop_reason is None
 
     @property
     def awaits_seat(self) -> bool:
@@ -159,14 +166,14 @@ class TrainingSession:
 
         return serve_journal(self._host, self._protocol, self._journal, self._status, admits)
 
-    async def try_out_once_seated(self, finder: JobFinder) -> None:
+    async def benchmark_once_seated(self, finder: JobFinder) -> None:
         """Wait for a first seat, and then fetch and try the job. Return early if this trainer may not train."""
         monitor = self._monitor
         await monitor.until(lambda: monitor.client.address in monitor.enrollment.seated_in or not self.may_train)
         if not self.may_train:
             return
         self._loaded_under = self._options.worker
-        trying = finder.try_out(self._job, self._sandbox, is_new=True)
+        trying = finder.benchmark(self._job, self._sandbox, is_new=True)
         speed: float | None = await race(trying, monitor.until(lambda: not self.may_train))
         if speed is None:
             self.unload()  # the thread of the canceled trial computes until its sandbox ends
@@ -417,7 +424,7 @@ class TrainingSession:
         part.committed_at = {step: part.committed_at.get(step, now) for step in part.records}
         try:
             entry = Entry(committed.record, committed.commit_proof, committed.result)
-            self._journal.add_step(part.head.launch, swarm.lineage, entry)
+            self._journal.add_step(part.head.launch, swarm.view_entries, entry)
             part.steps = state.step
             self._journal.checkpoint(state, head.step, self._segment_steps)
         except OSError as error:

@@ -10,7 +10,7 @@ from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core.context import SignedContribution
 from hydra_node.allreduce.core.contribution_buffer import ContributionBuffer
 from hydra_node.allreduce.core.record import Commitment
-from hydra_node.allreduce.tensor.codec import Piece, measure
+from hydra_node.allreduce.tensor.codec import VectorSlice, hash_slice
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
 
@@ -21,7 +21,7 @@ SWARM = b"swarm"
 
 def signed_contribution(fill: float = 1.0) -> SignedContribution:
     vector: Vector = np.full(SIZE, fill, dtype="<f4")
-    piece = measure(vector, SIZE)
+    piece = hash_slice(vector, SIZE)
     bare = Commitment(SWARM, 3, "a", 7, ((0, 10),), 10, SIZE, piece.digests)
     commitment = msgspec.structs.replace(bare, signature=FakeKeys("a").sign(bare.message()))
     return SignedContribution(3, ((0, 10),), commitment, piece, Telemetry(10, 0.1))
@@ -50,19 +50,19 @@ def test_shards_from_several_attempts_are_combined() -> None:
     assert contributions.find(3, "a", 7, ((0, 10),)) is None
 
 
-def other_bytes(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+def other_bytes(made: SignedContribution) -> tuple[Commitment, int, VectorSlice]:
     return made.commitment, 0, signed_contribution(2.0).vector.part(0, CHUNK)
 
 
-def too_short(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+def too_short(made: SignedContribution) -> tuple[Commitment, int, VectorSlice]:
     return made.commitment, 4 * CHUNK, made.vector.part(0, CHUNK)
 
 
-def unsigned(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+def unsigned(made: SignedContribution) -> tuple[Commitment, int, VectorSlice]:
     return msgspec.structs.replace(made.commitment, signature=b""), 0, made.vector.part(0, CHUNK)
 
 
-def too_many_samples(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+def too_many_samples(made: SignedContribution) -> tuple[Commitment, int, VectorSlice]:
     return msgspec.structs.replace(made.commitment, samples=11), 0, made.vector.part(0, CHUNK)
 
 

@@ -47,7 +47,7 @@ def record() -> StepRecord:
 
 
 LARGEST = [
-    msg.Plan(**FENCE, step=10**6, participants=MEMBERS, owners=MEMBERS, ranges=dict.fromkeys(MEMBERS, RANGES)),
+    msg.StepPlan(**FENCE, step=10**6, participants=MEMBERS, owners=MEMBERS, ranges=dict.fromkeys(MEMBERS, RANGES)),
     msg.Shard(commitment=commitment(MEMBERS[0])),
     msg.Report(
         **FENCE,
@@ -56,7 +56,7 @@ LARGEST = [
     ),
     msg.Accept(**FENCE, record=record()),
     msg.Promise(**FENCE, voted_attempt=99, voted=record(), ranges=dict.fromkeys(MEMBERS, RANGES)),
-    msg.Value(**FENCE, record=record()),
+    msg.StagedResult(**FENCE, record=record()),
     msg.Status(incarnation=2**40, genesis=DIGEST, height=10**6, view=10**4, parts=MEMBERS, down=MEMBERS),
 ]
 

@@ -48,7 +48,7 @@ def step(log: Log, **changes: object) -> tuple[StepRecord, memoryview]:
         incarnations=log.view.incarnations,
         size=5,
         owners=log.view.members,
-        previous_digest=log.head,
+        previous_digest=log.last_digest,
         result_digest=vector_digest(result),
     )
     return msgspec.structs.replace(record, **changes), raw(result)
@@ -129,7 +129,7 @@ def test_malformed_view_change_is_rejected() -> None:
         MembershipView(2, (NAMES[0],) * 2, (1, 1)),
     ):
         change = ViewRecord(
-            swarm=SWARM, height=1, view=1, attempt=0, step=0, next=view, removed={}, previous_digest=log.head
+            swarm=SWARM, height=1, view=1, attempt=0, step=0, next=view, removed={}, previous_digest=log.last_digest
         )
         with pytest.raises(InvalidRecordError):
             log.append(Entry(change, prove(change, NAMES[:3])))
@@ -157,7 +157,14 @@ def test_proof_rebuilds_the_log_at_a_commit_point() -> None:
     grow(log)
     view = MembershipView(2, NAMES, (1, 1, 1, 1))
     change = ViewRecord(
-        swarm=SWARM, height=log.height, view=1, attempt=0, step=1, next=view, removed={}, previous_digest=log.head
+        swarm=SWARM,
+        height=log.height,
+        view=1,
+        attempt=0,
+        step=1,
+        next=view,
+        removed={},
+        previous_digest=log.last_digest,
     )
     log.append(Entry(change, prove(change, NAMES[:2])))
     record, result = step(log)
@@ -166,7 +173,7 @@ def test_proof_rebuilds_the_log_at_a_commit_point() -> None:
     assert commit_point is not None
     proof = log.proof(commit_point)
     other = Log.from_proof(SWARM, KEYS, 10**6, proof, TRUSTED_PEERS)
-    assert (other.height, other.head, other.step, other.view) == (log.height, log.head, log.step, view)
+    assert (other.height, other.last_digest, other.step, other.view) == (log.height, log.last_digest, log.step, view)
     entry = grow(log)
     other.append(entry)
     with pytest.raises(InvalidRecordError):
@@ -199,5 +206,7 @@ def test_contributions_are_signed_by_their_senders_for_one_state(state: bytes, v
         state_digest=b"same",
     )
     verify = IdentityKeys(IDENTITIES[peer]).verify
-    assert records.validly_signed(record, verify) == ({peer} if valid else set())
-    assert records.validly_signed(record, verify, allow_unknown_state=True) == (set() if state == b"other" else {peer})
+    assert records.find_valid_signers(record, verify) == ({peer} if valid else set())
+    assert records.find_valid_signers(record, verify, allow_unknown_state=True) == (
+        set() if state == b"other" else {peer}
+    )

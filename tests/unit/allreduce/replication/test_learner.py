@@ -23,7 +23,7 @@ class Watched(Simulator):
 
     def _transmit(self, source: Machine, action: ev.Send) -> None:
         message = action.message
-        if isinstance(message, msg.Committed):
+        if isinstance(message, msg.CommittedEntries):
             self.answers.append(len(message.payload))
             self.entries += len(msg.unpack_entries(message.payload)) if message.payload else 0
         elif isinstance(message, msg.Status) and message.ask:
@@ -82,7 +82,7 @@ def test_learner_is_admitted_after_a_disconnect_from_the_leader() -> None:
     class Broken(Simulator):
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:
             super()._deliver(source, target, message)
-            if target == "peer04" and isinstance(message, msg.Committed):
+            if target == "peer04" and isinstance(message, msg.CommittedEntries):
                 self._notify(target, ev.PeerDown("peer00"))
 
     assert Broken(Schedule(seed=9, peers=4, steps=60, late=1, has_roster=False)).run().views == 2

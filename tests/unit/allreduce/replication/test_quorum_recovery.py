@@ -56,7 +56,7 @@ def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
         assert views(sim) == {(1, peers)}
         log = sim.machines["peer00"].member.log
         assert log is not None
-        (begun,) = (entry.record.step for entry in log.lineage if entry.record.takes_over)
+        (begun,) = (entry.record.step for entry in log.view_entries if entry.record.takes_over)
         assert 0 < sim.reached - 2 * CHECKPOINT_STEPS < begun <= sim.reached
 
 

@@ -45,7 +45,7 @@ def test_a_restarted_member_rejoins(peers: int, victim: int, history_bytes: int,
     sim.uses_checkpoints = from_checkpoint
     assert sim.run().steps == 30
     assert roles(sim) == [MemberRole.MEMBER] * peers
-    assert [entry.record.view for entry in log_of(sim).lineage] == list(range(log_of(sim).view.number))
+    assert [entry.record.view for entry in log_of(sim).view_entries] == list(range(log_of(sim).view.number))
 
 
 def test_the_only_roster_member_rejoins_those_who_joined_it() -> None:
@@ -83,7 +83,7 @@ def test_a_roster_member_cannot_block_the_genesis(defector: str, sent: Any) -> N
     sim = Simulator(Schedule(seed=1, peers=3, steps=2, limit=200.0), Defects, PAID)
     sim.byzantine.add(defector)
     assert sim.run().steps == 2
-    assert len(log_of(sim, "peer01").lineage[0].record.next.members) == 3
+    assert len(log_of(sim, "peer01").view_entries[0].record.next.members) == 3
 
 
 def test_the_roster_decides_who_leads_and_who_succeeds() -> None:
@@ -108,7 +108,7 @@ def test_proposing_first_does_not_win_the_lead() -> None:
     sim = Simulator(Schedule(seed=1, peers=3, steps=2, limit=200.0), create, PAID)
     sim.byzantine.add("peer02")
     assert sim.run().steps == 2
-    assert log_of(sim, "peer01").lineage[0].record.next.leader == "peer00"
+    assert log_of(sim, "peer01").view_entries[0].record.next.leader == "peer00"
 
 
 def test_the_second_does_not_win_the_lead_by_ignoring_the_first() -> None:
@@ -122,7 +122,7 @@ def test_the_second_does_not_win_the_lead_by_ignoring_the_first() -> None:
     sim = Simulator(Schedule(seed=1, peers=4, steps=2, limit=200.0), IgnoresFirst, PAID)
     sim.byzantine.add("peer01")
     assert sim.run().steps == 2
-    assert log_of(sim, "peer02").lineage[0].record.next.leader == "peer00"
+    assert log_of(sim, "peer02").view_entries[0].record.next.leader == "peer00"
 
 
 def test_a_peer_without_a_state_founds_nothing() -> None:

@@ -11,7 +11,7 @@ import pytest
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Commitment, StepRecord
 from hydra_node.allreduce.runtime.send_queue import MAX_CHUNKS, MIN_BULK_BYTES, SendQueue
-from hydra_node.allreduce.tensor.codec import Fp32, unmeasured
+from hydra_node.allreduce.tensor.codec import Fp32, unhashed_slice
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -64,16 +64,18 @@ async def stalled() -> AsyncIterator[tuple[Stalled, SendQueue]]:
         send_queue.close()
 
 
-def part(height: int, values: int) -> msg.Part:
-    payload = unmeasured(np.zeros(values, dtype="<f4"))
-    return msg.Part(height=height, view=1, attempt=0, owner="a", spec_id=b"", start=0, size=values, payload=payload)
+def part(height: int, values: int) -> msg.ResultPart:
+    payload = unhashed_slice(np.zeros(values, dtype="<f4"))
+    return msg.ResultPart(
+        height=height, view=1, attempt=0, owner="a", spec_id=b"", start=0, size=values, payload=payload
+    )
 
 
 async def test_catch_up_responses_are_deduplicated(stalled: tuple[Stalled, SendQueue]) -> None:
     node, send_queue = stalled
     for height in range(100):
-        send_queue.send(PEER, msg.Committed(height=height, payload=(memoryview(bytes(1000)),)))
-        send_queue.send(PEER, msg.Committed(height=height, payload=(memoryview(bytes(MIN_BULK_BYTES)),)))
+        send_queue.send(PEER, msg.CommittedEntries(height=height, payload=(memoryview(bytes(1000)),)))
+        send_queue.send(PEER, msg.CommittedEntries(height=height, payload=(memoryview(bytes(MIN_BULK_BYTES)),)))
         send_queue.send(PEER, msg.Chunk(step=1, start=0, payload=(memoryview(bytes(MIN_BULK_BYTES + 10)),)))
     node.expected = 3
     node.receiving.set()
@@ -81,7 +83,7 @@ async def test_catch_up_responses_are_deduplicated(stalled: tuple[Stalled, SendQ
     node.all_sent.clear()
     await asyncio.sleep(0)
     node.expected = 4
-    send_queue.send(PEER, msg.Committed(height=100, payload=(memoryview(bytes(500)),)))
+    send_queue.send(PEER, msg.CommittedEntries(height=100, payload=(memoryview(bytes(500)),)))
     await node.all_sent.wait()
     assert sorted(node.sent) == [500, 1000, MIN_BULK_BYTES, MIN_BULK_BYTES + 10]
 
@@ -148,9 +150,9 @@ async def test_superseded_sum_is_not_sent(stalled: tuple[Stalled, SendQueue]) ->
 async def test_result_is_sent_once_across_reproposals(stalled: tuple[Stalled, SendQueue]) -> None:
     """On a slow link the transfer outlasts an attempt."""
     node, send_queue = stalled
-    record, payload = result_record(attempt=3), unmeasured(np.zeros(MIN_BULK_BYTES, dtype="<f4"))
+    record, payload = result_record(attempt=3), unhashed_slice(np.zeros(MIN_BULK_BYTES, dtype="<f4"))
     for attempt in range(4, 8):
-        send_queue.send(PEER, msg.Value(height=1, view=1, attempt=attempt, record=record, payload=payload))
+        send_queue.send(PEER, msg.StagedResult(height=1, view=1, attempt=attempt, record=record, payload=payload))
     send_queue.send(PEER, part(2, MIN_BULK_BYTES + 1))
     node.expected = 2
     node.receiving.set()
@@ -175,7 +177,7 @@ class OnePeerStalls(StalledBulk):
 
 def shard() -> msg.Shard:
     commitment = Commitment(b"", 1, "me", 1, (), 1, MIN_BULK_BYTES, ())
-    return msg.Shard(commitment=commitment, payload=unmeasured(np.zeros(MIN_BULK_BYTES, dtype="<f4")))
+    return msg.Shard(commitment=commitment, payload=unhashed_slice(np.zeros(MIN_BULK_BYTES, dtype="<f4")))
 
 
 @pytest.mark.parametrize("stuck", [False, True])

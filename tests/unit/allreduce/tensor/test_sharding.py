@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.allreduce.core.context import Upload
+from hydra_node.allreduce.core.context import ShardUpload
 from hydra_node.allreduce.core.record import are_valid_owners
 from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, LinkSpeeds, ShardAssignment
 
@@ -47,7 +47,7 @@ def test_an_owner_that_missed_a_deadline_gets_another_chance() -> None:
 
 
 def test_one_owner_cannot_make_a_member_look_slow() -> None:
-    upload = Upload()
+    upload = ShardUpload()
     for index, owner in enumerate("abc"):
         upload.start((owner, 1), (100 * index, 100 * index + 100), 5.0)
     upload.acknowledge(("a", 1), (0, 100), 6.0)

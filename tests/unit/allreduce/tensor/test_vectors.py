@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from hydra_node.allreduce.options import CLIP_SLACK
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.codec import measure
+from hydra_node.allreduce.tensor.codec import hash_slice
 from tests.support.allreduce.mean import weighted_mean
 
 
@@ -36,10 +36,10 @@ def test_digest_covers_length_and_chunk_hashes() -> None:
 
 def test_pieces_are_hashed_once_for_all_owners() -> None:
     vector = np.random.default_rng(1).standard_normal(200_000).astype("<f4")
-    whole = measure(vector, len(vector))
+    whole = hash_slice(vector, len(vector))
     assert vectors.combine(len(vector), whole.digests) == vectors.vector_digest(vector)
     for start, stop in vectors.shards(len(vector), ("a", "b", "c")).values():
-        own, again = whole.part(start, stop), measure(vector[start:stop], len(vector))
+        own, again = whole.part(start, stop), hash_slice(vector[start:stop], len(vector))
         assert (own.digests, own.norms, own.chunk) == (again.digests, again.norms, again.chunk)
         assert sum(own.norms) == pytest.approx(float(np.square(vector[start:stop].astype(float)).sum()), rel=1e-5)
 

@@ -20,6 +20,7 @@ from hydra_node.protocol.jobs.registration import MAX_WASTED_OFFERS, Registratio
 from hydra_node.roles.trainer import selection
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.seat_search import SeatSearch
 from hydra_node.roles.trainer.selection import (
     MAX_RETRY_SECONDS,
     JobFinder,
@@ -27,7 +28,6 @@ from hydra_node.roles.trainer.selection import (
     require_feasible,
     require_worthwhile,
 )
-from hydra_node.roles.trainer.spreading import SeatSearch
 from tests.support.events import FakeHistory, fast_poller
 
 ME = Identity.generate()

@@ -58,7 +58,7 @@ async def test_a_pause_interrupts_the_preparation_of_a_job(
     session._monitor.enrollment = MagicMock(seated_in={session._monitor.client.address})
     session.needs_seat = True
     sandbox = session._sandbox
-    await asyncio.wait_for(session.try_out_once_seated(MagicMock(try_out=try_out_for_ever)), 30)
+    await asyncio.wait_for(session.benchmark_once_seated(MagicMock(benchmark=try_out_for_ever)), 30)
     assert sandbox.is_closed and session.needs_seat
 
 

@@ -110,7 +110,7 @@ def test_a_malformed_file_is_dismissed(job: RecordedJob) -> None:
 @pytest.mark.parametrize("depth", [1, 5000])
 def test_padding_is_refused_whether_or_not_the_stack_could_hold_it(job: RecordedJob, depth: int) -> None:
     step = job.restart().step({EVE: negated})
-    header = msgpack.encode(accusations.Charge(step.signed), order="deterministic")
+    header = msgpack.encode(accusations.AccusedPart(step.signed), order="deterministic")
     state = bytes(step.before.to_bytes())
     padded_header = bytes([header[0] + 1]) + header[1:] + b"\xa1x" + b"\x91" * depth + b"\x00"
     size = int.from_bytes(state[:8], "little")
@@ -170,7 +170,7 @@ def test_only_the_accused_contributions_are_judged(job: RecordedJob) -> None:
 def test_a_false_sum_is_charged_as_a_whole_step(job: RecordedJob) -> None:
     swarm = job.restart()
     step = swarm.step(false_sums=[EVE])
-    charge = accusations.Charge.of(step.signed, swarm.culprits(step))
+    charge = accusations.AccusedPart.of(step.signed, swarm.culprits(step))
     assert job.judge(job.accuse(step.signed, step.before, *charge.contributors)).culprits == {
         wallet_of(EVE): Offense.SUM
     }

@@ -10,7 +10,7 @@ from examples.demo.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.events import Sum
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.tensor.codec import Piece, measure
+from hydra_node.allreduce.tensor.codec import VectorSlice, hash_slice
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.runner.replay import Offense, replay_contribution
 from hydra_validator.audit.follower import RefutedStep
@@ -51,8 +51,8 @@ def test_what_production_members_sign_is_true_until_an_owner_lies(codec: str, fi
 class OffGridSlot(Slot):
     """Signs sums that the codec cannot represent, so that nobody could store the result."""
 
-    def summed(self, work: Sum, total: Piece) -> None:
-        super().summed(work, measure(total.values + np.float32(1e-6), work.size, norms=False))
+    def summed(self, work: Sum, total: VectorSlice) -> None:
+        super().summed(work, hash_slice(total.values + np.float32(1e-6), work.size, norms=False))
 
 
 class OffGridOwner(VirtualTimeAdversary):

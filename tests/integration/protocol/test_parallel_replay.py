@@ -17,7 +17,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.segments import InvalidStepError
-from hydra_node.runner.verification import Advance, ReplayTask, StartWorker, StretchReplay
+from hydra_node.runner.verification import ReplayTask, ReplayWorker, StartWorker, StretchReplay
 from tests.support.ipfs.server import serving
 from tests.support.training.certified_job import STEPS, ScriptedJob, first_false_step, published_program
 
@@ -47,7 +47,7 @@ def backward_workers(replay: StretchReplay, fault: Fault = lambda _, reached: re
         return not any(each.is_taken or each.is_ready for each in replay.stretches[1:])
 
     @contextlib.asynccontextmanager
-    async def start() -> AsyncIterator[Advance]:
+    async def start() -> AsyncIterator[ReplayWorker]:
         model = FlatModel.of(program)
 
         async def advance(state: TrainState, task: ReplayTask) -> TrainState:
@@ -128,7 +128,7 @@ async def test_faulty_workers_change_no_verdict(train: Train, fault: Fault, fals
 
 
 async def test_the_verifier_finishes_when_no_worker_starts(train: Train, caplog: pytest.LogCaptureFixture) -> None:
-    def start() -> contextlib.AbstractAsyncContextManager[Advance]:
+    def start() -> contextlib.AbstractAsyncContextManager[ReplayWorker]:
         raise HydraError("out of memory")
 
     assert await first_false_step(train([15]).plan(), [start]) == 15

@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node.protocol.jobs.certification_timing import DEVNET_TIMING
 from hydra_node.protocol.jobs.seats import Occupancy
-from hydra_node.roles.trainer.spreading import SeatSearch
+from hydra_node.roles.trainer.seat_search import SeatSearch
 
 LOAD_SECONDS = 5
 
