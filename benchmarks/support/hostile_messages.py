@@ -398,7 +398,7 @@ def crowded_entry(incarnations: int) -> Entry:
 async def collective_bodies(meter: Meter, _folder: Path) -> None:
     """Send the longest body, which is a plan of tiny ranges, to a member that waits for its swarm."""
     ranges = {"": ((0, 0),) * (collective.MAX_LONG_BODY // 3 - 100)}
-    plan = collective.Plan(height=0, view=0, attempt=0, step=0, participants=(), owners=(), ranges=ranges)
+    plan = collective.StepPlan(height=0, view=0, attempt=0, step=0, participants=(), owners=(), ranges=ranges)
     body, payload = collective.encode(plan, CODECS["fp32"])
     identity = Identity.generate()
     async with PeerNode.start(identity) as node, PeerNode.start(Identity.generate()) as sender:
