@@ -146,6 +146,7 @@ class Collective:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
         self._changed = asyncio.Event()
         self._leaving = asyncio.Event()
         self._role = MemberRole.FORMING
@@ -291,9 +292,10 @@ class Collective:
 
     def _set_timer(self, at: float) -> None:
         if self._timer is not None:
-            if at == self._timer.when():
+            if at == self._timer_at:
                 return
             self._timer.cancel()
+        self._timer_at = at  # uvloop returns a handle without `when` for a time that has passed
         self._timer = asyncio.get_running_loop().call_at(at, self._tick)
 
     def _tick(self) -> None:
