@@ -35,10 +35,10 @@ from hydra_node.runner.journal import (
     JournalStatus,
     PeerActivity,
     UnavailableError,
+    max_step_file_bytes,
     parse_entry,
     serve_journal,
     step_file,
-    step_limit,
 )
 from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.audit import sandboxed
@@ -126,7 +126,7 @@ class MissedSteps:
         save_as = str(self._replayer.file_of(work.record)) if replays else ""
 
         async def fetch(peer: str) -> Entry:
-            data = await resources.sources.read(peer, step_file(work.step), step_limit(resources.spec))
+            data = await resources.sources.read(peer, step_file(work.step), max_step_file_bytes(resources.spec))
             return await asyncio.to_thread(parse_entry, data)
 
         offers = resources.sources.step_offers(lambda status: status.steps > work.step, fetch)
