@@ -20,7 +20,7 @@ The table `items` has a row for each of their items:
     advice                       why one validator would reject the item; "" if it would not, and NULL before its check
     score, score_reason          the final result, which replaces the advice
     anomaly, clip                see `CheckedItem`; the measures of a clip are JSON
-    doubt, fault                 see `ClipDoubt`
+    doubt, fault                 see `assess_clips`
     personal_data, moderation    each screen's flags with commas between them, or NULL before it has read the item
     decision, corrections        the sponsor's `ItemVerdict`, and a JSON list of `Correction`s
     votes_for, votes_against     the listeners' tally, and in `heard` their reason against the item
