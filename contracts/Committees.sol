@@ -10,9 +10,11 @@ import {IBeacon} from "./interfaces/IBeacon.sol";
 import {Job, JobEscrow, State} from "./JobEscrow.sol";
 import {Role, StakeManager} from "./StakeManager.sol";
 
-/// @notice A job's latest draw. Weights are tickets.
-/// @param draw Counts from one.
-/// @param deadline For acceptance. Like `total`, it is zero while the seed is awaited.
+/// @notice The state of the latest draw of a job's committee. The counts are in tickets, which are equal votes.
+/// @param draw The number of the draw, from one.
+/// @param deadline The time until which drawn validators may accept. Like `total`, it is zero while the seed is
+/// awaited.
+/// @param snapshot The time at which the validators' weights are read.
 struct Committee {
     uint8 draw;
     uint40 snapshot;
@@ -23,7 +25,9 @@ struct Committee {
     uint8 declined;
 }
 
-/// @notice A validator's part in a draw.
+/// @notice A validator's place on a job's committee. It is unrelated to the seats of trainers.
+/// @param weight The number of tickets that the validator has drawn.
+/// @param allocation The wei of its stake that are locked for the job.
 struct Seat {
     uint8 weight;
     uint96 allocation;
@@ -31,11 +35,15 @@ struct Seat {
     bool declined;
 }
 
-/// @title Sortition and acceptance of a job's committee
+/// @title The random choice of each job's committee of validators
+/// @notice A committee has 18 tickets, which are drawn among the validators in proportion to their stake. A drawn
+/// validator accepts by locking stake for the job, which it loses if it votes for a false result. The job starts once
+/// the holders of 12 tickets, a quorum, have accepted.
 contract Committees is Controlled {
     uint8 public constant TICKETS = 18;
     uint8 public constant QUORUM = 12;
-    /// @notice Each further draw would make it cheaper for a sponsor to wait for a committee that it controls.
+    /// @notice How often a committee is drawn before the job fails. Each further draw would make it cheaper for a
+    /// sponsor to wait for a committee that it controls.
     uint8 public constant DRAWS = 2;
     uint256 private constant SIGNATURE_BYTES = 65;
     uint256 private constant MAX_REASON_BYTES = 256;
@@ -43,7 +51,7 @@ contract Committees is Controlled {
     StakeManager public immutable stakes;
     JobEscrow public immutable escrow;
     IBeacon public immutable beacon;
-    /// @notice The stake that a quorum allocates, as a percentage of the reward.
+    /// @notice The stake that a quorum of the committee locks together, as a percentage of the job's reward.
     uint256 public immutable collateralPercent;
 
     mapping(uint256 => Committee) private _committees;
@@ -73,7 +81,8 @@ contract Committees is Controlled {
         (stakes, escrow, beacon, collateralPercent) = (stakes_, escrow_, beacon_, collateralPercent_);
     }
 
-    /// @notice Accept a seat and allocate `requiredStake`. The job starts once a quorum has accepted.
+    /// @notice Accept a place on a job's committee, which locks `requiredStake` of the caller's stake. The job starts
+    /// once a quorum has accepted.
     function accept(uint256 jobId, uint8 draw) external {
         Job memory job = escrow.job(jobId);
         Seat storage seat_ = _unanswered(jobId, draw, job);
@@ -87,7 +96,7 @@ contract Committees is Controlled {
         if (job.state == State.Forming && committee_.accepted >= committee_.quorum) escrow.start(jobId);
     }
 
-    /// @notice Decline a seat at no cost, with a reason for the sponsor.
+    /// @notice Decline a place on a job's committee at no cost, with a reason for the sponsor.
     function decline(uint256 jobId, uint8 draw, string calldata reason) external {
         Bounds.check("reason length", bytes(reason).length, 0, MAX_REASON_BYTES);
         Seat storage seat_ = _unanswered(jobId, draw, escrow.job(jobId));
@@ -96,8 +105,9 @@ contract Committees is Controlled {
         emit Declined(jobId, msg.sender, draw, reason);
     }
 
-    /// @notice Take the next step of forming a committee. The caller has checked `isDue`.
-    /// @return viable False if the last draw has failed.
+    /// @notice Take the next step of forming a committee: request a random seed, or draw the tickets once the seed has
+    /// arrived. The caller has checked `isDue`.
+    /// @return viable False if the last draw has failed, so that the job gets no committee.
     function advance(uint256 jobId) external onlyController returns (bool viable) {
         Committee storage committee_ = _committees[jobId];
         if (_awaitsSeed(committee_)) {
@@ -114,19 +124,19 @@ contract Committees is Controlled {
         return true;
     }
 
-    /// @notice Slash a member's allocation and transfer it to the escrow.
+    /// @notice Take the stake that a committee member has locked for a job, and transfer it to the escrow.
     function slash(uint256 jobId, address validator) external onlyController returns (uint96 amount) {
         Seat storage seat_ = _seatOf(jobId, validator);
         (amount, seat_.allocation) = (seat_.allocation, 0);
         stakes.slash(Role.Validator, validator, jobId, amount, address(escrow));
     }
 
-    /// @notice Release all allocations.
+    /// @notice Unlock the stake that all members of a job's committee have locked for it.
     function release(uint256 jobId) external onlyController {
         _release(jobId);
     }
 
-    /// @notice Whether a job that is Forming can take its next step.
+    /// @notice Whether `advance` has anything to do for a job whose committee is still forming.
     function isDue(uint256 jobId) external view returns (bool) {
         Committee storage committee_ = _committees[jobId];
         // A request never times out, or whoever delays a seed could choose between two draws.
@@ -136,7 +146,7 @@ contract Committees is Controlled {
         return stakes.totalWeightAt(uint40(block.timestamp - 1)) != 0;
     }
 
-    /// @notice The stake that a validator allocates by accepting the current draw, in wei.
+    /// @notice The wei of stake that a validator locks by accepting its tickets in a job's current draw.
     function requiredStake(uint256 jobId, address validator) public view returns (uint96) {
         uint256 weight = _seatOf(jobId, validator).weight;
         if (weight == 0) return 0;
@@ -144,14 +154,17 @@ contract Committees is Controlled {
         return SafeCast.toUint96(Math.ceilDiv(collateral * weight, 100 * uint256(_committees[jobId].quorum)));
     }
 
-    /// @notice A validator's voting weight; zero unless it accepted.
+    /// @notice The number of votes that a validator has on a job's committee. It is zero unless the validator has
+    /// accepted.
     function weightOf(uint256 jobId, address validator) external view returns (uint96) {
         Seat storage seat_ = _seatOf(jobId, validator);
         return seat_.accepted ? seat_.weight : 0;
     }
 
-    /// @notice Revert unless members whose weights add up to a quorum have signed `message`.
-    /// @param signatures Concatenated, in ascending order of signer.
+    /// @notice Revert unless members of a job's committee who together hold a quorum of the tickets have signed
+    /// `message`.
+    /// @param signatures The signatures, concatenated in ascending order of their signers' addresses, so that none can
+    /// count twice.
     function requireQuorum(uint256 jobId, bytes32 message, bytes calldata signatures) external view returns (uint16 signers) {
         if (signatures.length % SIGNATURE_BYTES != 0) revert ECDSA.ECDSAInvalidSignatureLength(signatures.length);
         signers = uint16(signatures.length / SIGNATURE_BYTES);
@@ -170,10 +183,12 @@ contract Committees is Controlled {
         if (weight == 0 || weight < committee_.quorum) revert NoQuorum(jobId, weight, committee_.quorum);
     }
 
+    /// @notice The state of the latest draw of a job's committee.
     function committee(uint256 jobId) external view returns (Committee memory) {
         return _committees[jobId];
     }
 
+    /// @notice A validator's tickets in a job's current draw, and whether it has accepted or declined them.
     function seat(uint256 jobId, address validator) external view returns (Seat memory) {
         return _seatOf(jobId, validator);
     }

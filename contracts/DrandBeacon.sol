@@ -6,13 +6,15 @@ import {Bounds} from "./base/Bounds.sol";
 import {IBeacon} from "./interfaces/IBeacon.sol";
 
 /// @title Seeds from a drand network with the scheme bls-bn254-unchained-on-g1, such as evmnet
-/// @notice A round has exactly one valid signature, which fewer than a threshold of drand's members cannot compute
-/// early, and which anyone may relay. So nobody can choose, foresee or withhold a seed.
+/// @notice Provides the random seeds with which committees are drawn. A drand round has exactly one valid signature,
+/// which fewer than a threshold of drand's members cannot compute early, and which anyone may relay to this contract.
+/// So nobody can choose, foresee or withhold a seed.
 contract DrandBeacon is IBeacon {
     bytes private constant DOMAIN = "BLS_SIG_BN254G1_XMD:KECCAK-256_SVDW_RO_NUL_";
 
-    /// @notice The time of round one.
+    /// @notice The Unix time of drand's first round.
     uint256 public immutable genesis;
+    /// @notice The seconds between two rounds of drand.
     uint256 public immutable period;
     /// @notice The most by which a block's timestamp is assumed to trail the true time.
     uint256 public immutable leadSeconds;
@@ -33,7 +35,7 @@ contract DrandBeacon is IBeacon {
         (genesis, period, leadSeconds) = (genesis_, period_, leadSeconds_);
     }
 
-    /// @notice Make a round's seed available. Anyone may call this.
+    /// @notice Verify drand's signature of a round, and store the round's seed. Anyone may call this.
     function relay(uint64 round, bytes calldata signature) external {
         if (seed[round] == 0) seed[round] = verify(round, signature);
     }
@@ -43,12 +45,13 @@ contract DrandBeacon is IBeacon {
         return roundAfter(block.timestamp);
     }
 
-    /// @notice The first round that is published more than `leadSeconds` after `time`.
+    /// @notice The number of the first drand round that is published more than `leadSeconds` after `time`.
     function roundAfter(uint256 time) public view returns (uint256) {
         return (time + leadSeconds - genesis) / period + 2;
     }
 
-    /// @notice The randomness of a round as drand defines it. Reverts unless the signature is that round's.
+    /// @notice The random value of a drand round, which is the hash of its signature. Reverts unless the signature is
+    /// that round's.
     function verify(uint64 round, bytes calldata signature) public view returns (bytes32) {
         if (signature.length != 64) revert InvalidRound(round);
         uint256[2] memory point = abi.decode(signature, (uint256[2]));

@@ -9,12 +9,14 @@ import {Bounds} from "./base/Bounds.sol";
 import {Deposits} from "./base/Deposits.sol";
 import {PausableEntry} from "./base/PausableEntry.sol";
 
+/// @notice What a job pays for: a campaign buys data, and a training job buys gradients.
 enum Kind {
     Campaign,
     Training
 }
 
-/// @notice Settled and Refunded are final. A refunded job has no last result, but its interim results stand.
+/// @notice The stage of a job. It is Forming until its committee has accepted, and then Active. Settled and Refunded
+/// are final. A refunded job has no last result, but the results of its earlier rounds stand.
 enum State {
     None,
     Forming,
@@ -23,10 +25,12 @@ enum State {
     Refunded
 }
 
-/// @notice The terms that all kinds of job share.
+/// @notice The terms that a sponsor sets for any kind of job.
 /// @param reward The deposit, including `validatorFee`. The opening fee is charged in addition.
-/// @param duration Time from the committee's acceptance to the end of work.
-/// @param window Time for the acceptance, and for each phase of a vote.
+/// @param duration The seconds from the committee's acceptance to the end of work.
+/// @param window The voting window: the seconds for the committee's acceptance, and for each phase of a vote.
+/// @param specHash The hash of the document that describes the job.
+/// @param specCid The CID of that document.
 struct JobTerms {
     bytes32 specHash;
     string specCid;
@@ -36,11 +40,11 @@ struct JobTerms {
     uint32 window;
 }
 
-/// @notice The deployment's bounds on terms.
+/// @notice The deployment's bounds on the terms of jobs.
 /// @param minValidatorFee What one round costs the validators. No round is planned with a smaller fee.
-/// @param appealSeconds A job's appeal period is this plus `appealWindows` of its windows.
-/// @param noticeSeconds A job's notice period is this plus its window.
-/// @param roundSeconds Interim rounds are at least this far apart, which bounds a job's gas per day.
+/// @param appealSeconds A result can be appealed for this time plus `appealWindows` of the job's voting windows.
+/// @param noticeSeconds After a cancellation, trainers may go on for this time plus the job's voting window.
+/// @param roundSeconds The least time between two rounds of pay while a job runs, which bounds a job's gas per day.
 /// @param maxMemoryBytes With `maxDiskBytes`, the machine that a job may assume; zero for any. Validators enforce both.
 struct Limits {
     uint96 minOpeningFee;
@@ -57,9 +61,10 @@ struct Limits {
 }
 
 /// @notice A job's terms and schedule. Times that have not occurred are zero.
-/// @param hasWork Whether a submission was committed or a launch at training begun.
-/// @param formBy Deadline for forming the committee.
-/// @param workEnd End of work; while Forming, its upper bound. Like `expiry`, it only moves earlier.
+/// @param hasWork Whether a submission has been committed or training has begun, so that there is something to judge.
+/// @param formBy The deadline for forming the committee.
+/// @param workEnd The end of work, or its upper bound while the committee forms. Like `expiry`, it only moves earlier.
+/// @param expiry The time from which the job can be ended even without a last result.
 struct Job {
     address sponsor;
     Kind kind;
@@ -79,9 +84,10 @@ struct Job {
     uint40 expiry;
 }
 
-/// @notice A job's payments.
-/// @param total Cumulative rewards under `root`.
+/// @notice What a job has paid and owes, in wei.
+/// @param total The sum of the rewards under `root`.
 /// @param feeSpent The part of the validator fee that rounds have used.
+/// @param root The Merkle root of each account's cumulative reward, from the latest final result.
 struct Ledger {
     bytes32 root;
     uint96 total;
@@ -91,8 +97,9 @@ struct Ledger {
 }
 
 /// @title The terms, schedule and funds of jobs
-/// @notice Amounts are in wei and times in seconds. Only final results are published here, so every root is claimable.
-/// It holds all funds but stake. Payments are pulled, so an account that the token blocks delays nobody else.
+/// @notice Holds each job's reward until validators have decided who has earned it, and all other funds but stake.
+/// Amounts are in wei and times in seconds. Only final results are published here, so every root can be claimed from.
+/// Recipients withdraw their payments themselves, so an account that the token blocks delays nobody else.
 contract JobEscrow is PausableEntry {
     using Deposits for IERC20;
     using SafeERC20 for IERC20;
@@ -101,19 +108,20 @@ contract JobEscrow is PausableEntry {
     uint256 public constant MAX_FEE_PERCENT = 20;
     uint256 private constant OPENING_FEE_DIVISOR = 200;
     uint40 private constant FORMATION_WINDOWS = 8;
-    /// @dev A committee vote, a jury vote, its repetition with double windows, and a window of slack per transition.
+    /// @dev The most voting windows that one round takes: a committee vote, a jury vote, its repetition with double
+    /// windows, and one window of slack for each transition.
     uint40 private constant ROUND_WINDOWS = 16;
 
     IERC20 public immutable token;
     /// @notice The ID of the latest job; IDs start at one.
     uint256 public jobCount;
-    /// @notice What each account has received, by job.
+    /// @notice The reward that each account has claimed so far, by job.
     mapping(uint256 jobId => mapping(address account => uint256)) public claimed;
     /// @notice Fees, refunds, bonds and bounties that await `collect`.
     mapping(address account => uint256) public owed;
-    /// @notice What has been forfeited. It stays here for ever, because not every token can be destroyed.
+    /// @notice The tokens that have been forfeited. They stay here forever, because not every token can be destroyed.
     uint256 public burned;
-    /// @notice When the operator's notice for a job ends, and with it all work and reveals; zero if it has given none.
+    /// @notice When all work and reveals end in a job that the network's operator has canceled; zero for any other job.
     mapping(uint256 jobId => uint40) public operatorDeadline;
     Limits private _limits;
     mapping(uint256 => Job) private _jobs;
@@ -141,7 +149,8 @@ contract JobEscrow is PausableEntry {
         _limits = limits_;
     }
 
-    /// @notice Open a job for a registry's caller, who must have approved the reward and the opening fee to this contract.
+    /// @notice Open a job and take its reward into escrow. The sponsor must have approved the reward and the opening
+    /// fee to this contract.
     function open(address sponsor, Kind kind, JobTerms calldata terms)
         external
         onlyController
@@ -163,48 +172,52 @@ contract JobEscrow is PausableEntry {
         token.deposit(sponsor, address(this), terms.reward + openingFee(terms.reward));
     }
 
-    /// @notice Start the work, because the committee has formed.
+    /// @notice Start a job's time for work, because its committee has formed.
     function start(uint256 jobId) external onlyController {
         Job storage job_ = _jobs[jobId];
         (job_.state, job_.startedAt) = (State.Active, uint40(block.timestamp));
         _schedule(jobId, job_.startedAt + job_.duration);
     }
 
-    /// @notice Record that there is work to judge.
+    /// @notice Record that a job has work to judge, so that it can no longer be refunded without a vote.
     function recordWork(uint256 jobId) external onlyController {
         _jobs[jobId].hasWork = true;
         emit JobUpdated(jobId, _jobs[jobId]);
     }
 
-    /// @notice Close a job to new participants. Trainers get a notice period, and a campaign closes at once.
+    /// @notice Cancel a job, which closes it to new participants. Trainers get a notice period, and a campaign closes
+    /// at once.
     function giveNotice(uint256 jobId) external onlyController {
         _giveNotice(jobId, _jobs[jobId].noticeSeconds);
     }
 
-    /// @notice Like `giveNotice`, but with only the deployment's part of the notice. It also shortens a running notice.
-    /// @dev The sponsor chooses the window, so a notice that included it would let a hostile job hold stakes for days.
+    /// @notice Cancel a job for the network's operator. Unlike with `giveNotice`, the notice does not include the job's
+    /// voting window. It also shortens a running notice.
+    /// @dev The sponsor chooses the voting window, so a notice that included it would let a hostile job hold stakes for
+    /// days.
     function giveOperatorNotice(uint256 jobId) external onlyController {
         operatorDeadline[jobId] = uint40(block.timestamp) + _limits.noticeSeconds;
         _giveNotice(jobId, _limits.noticeSeconds);
     }
 
-    /// @notice End the work now, unless it has already ended.
+    /// @notice End a job's time for work now, unless it has already ended.
     function endWork(uint256 jobId) external onlyController {
         if (block.timestamp < _jobs[jobId].workEnd) _schedule(jobId, uint40(block.timestamp));
     }
 
-    /// @notice Set part of the validator fee aside, for the caller to `credit`.
+    /// @notice Record that a part of a job's validator fee is spent, which the caller then awards with `credit`.
     function spendFee(uint256 jobId, uint96 amount) external onlyController {
         _ledgers[jobId].feeSpent += amount;
     }
 
-    /// @notice Award funds that the caller has deposited or set aside. Account zero burns them.
+    /// @notice Add to what an account can `collect`, from funds that the caller has deposited or spent. Crediting
+    /// account zero burns them.
     function credit(address account, uint256 amount) external onlyController {
         if (account == address(0)) burned += amount;
         else owed[account] += amount;
     }
 
-    /// @notice Publish a final root, for which the caller has checked `covers`.
+    /// @notice Make a final result's rewards claimable, by storing their Merkle root. The caller has checked `covers`.
     function publish(uint256 jobId, bytes32 root, uint96 total) external onlyController {
         Ledger storage ledger_ = _ledgers[jobId];
         (ledger_.root, ledger_.total) = (root, total);
@@ -220,7 +233,7 @@ contract JobEscrow is PausableEntry {
         owed[job_.sponsor] += ledger_.refunded;
     }
 
-    /// @notice Pay an account what it is `owed`, if anything. Anyone may call this.
+    /// @notice Transfer to an account the fees, refunds and bonds that it is `owed`, if any. Anyone may call this.
     function collect(address account) external {
         uint256 amount = owed[account];
         if (amount == 0) return;
@@ -229,7 +242,10 @@ contract JobEscrow is PausableEntry {
         token.safeTransfer(account, amount);
     }
 
-    /// @notice Pay an account its cumulative reward minus earlier claims. Anyone may call this.
+    /// @notice Transfer to an account its reward from a job, less its earlier claims. Anyone may call this.
+    /// @param cumulative The account's whole reward so far, as in its leaf of the Merkle tree.
+    /// @param evidence The value in that leaf that says what the reward is for.
+    /// @param proof The Merkle proof of the leaf.
     function claim(uint256 jobId, address account, uint256 cumulative, bytes32 evidence, bytes32[] calldata proof)
         external
         returns (uint256 amount)
@@ -248,7 +264,8 @@ contract JobEscrow is PausableEntry {
         token.safeTransfer(account, amount);
     }
 
-    /// @notice What opening a job burns. It grows with the reward, so that grinding for a committee is never cheap.
+    /// @notice The fee that is burned when a job opens. It grows with the reward, so that opening jobs until a
+    /// favorable committee is drawn is never cheap.
     function openingFee(uint256 reward) public view returns (uint256) {
         return Math.max(_limits.minOpeningFee, reward / OPENING_FEE_DIVISOR);
     }
@@ -264,26 +281,30 @@ contract JobEscrow is PausableEntry {
         Bounds.check("validatorFee", terms.validatorFee, minFee, terms.reward * MAX_FEE_PERCENT / 100);
     }
 
-    /// @notice Whether a job can pay this cumulative amount, and it takes no reward back.
+    /// @notice Whether a job can afford rewards that sum to `total`, and `total` is no less than what it has already
+    /// published.
     function covers(uint256 jobId, uint96 total) external view returns (bool) {
         Job storage job_ = _jobs[jobId];
         return total >= _ledgers[jobId].total && total <= job_.reward - job_.validatorFee;
     }
 
-    /// @notice One field of `job`, for callers to which gas matters.
+    /// @notice The end of a job's time for work. This costs less gas than reading it from `job`.
     function workEndOf(uint256 jobId) external view returns (uint40) {
         return _jobs[jobId].workEnd;
     }
 
+    /// @notice A job's terms, state and schedule. Reverts with UnknownJob if there is no such job.
     function job(uint256 jobId) external view returns (Job memory) {
         if (_jobs[jobId].state == State.None) revert UnknownJob(jobId);
         return _jobs[jobId];
     }
 
+    /// @notice What a job has paid and owes.
     function ledger(uint256 jobId) external view returns (Ledger memory) {
         return _ledgers[jobId];
     }
 
+    /// @notice The deployment's bounds on the terms of jobs.
     function limits() external view returns (Limits memory) {
         return _limits;
     }

@@ -9,13 +9,15 @@ import {IRegistry} from "./interfaces/IRegistry.sol";
 import {Job, JobEscrow, Kind, Limits, State} from "./JobEscrow.sol";
 import {Result, Vote, Voting} from "./Voting.sol";
 
+/// @notice Where a job's latest round stands: none is open, its vote is running, or its result is waiting for appeals.
 enum Stage {
     Idle,
     Voting,
     Appealable
 }
 
-/// @notice The jury's answer to an appeal. Only Faulted slashes the committee.
+/// @notice The jury's answer to an appeal. Replaced means that the jury has found another result, and Faulted that the
+/// committee's was provably false. Only Faulted slashes the committee.
 enum Review {
     None,
     Undecided,
@@ -24,9 +26,9 @@ enum Review {
     Faulted
 }
 
-/// @notice A job's latest round.
-/// @param number Counts from one, failed rounds included.
-/// @param closing Whether it opened after the end of work.
+/// @notice A job's latest round, which is one judgment of the work so far.
+/// @param number The number of the round, from one. Failed rounds count too.
+/// @param closing Whether the round opened after the end of work. Earlier rounds are called interim.
 /// @param escalated Whether the jury has replaced the committee for the rest of the job.
 /// @param attempt Zero in the committee's vote; counts the jury's votes since its failure or the appeal.
 /// @param appealEnd The deadline for appeals; zero unless a committee's result is pending.
@@ -47,11 +49,15 @@ struct Round {
 }
 
 /// @title The life cycle of jobs: rounds, appeals, fees and slashing
-/// @notice Implements docs/protocol.md. Holds no funds: payments are credits in the escrow.
+/// @notice Moves each job from the forming of its committee through its rounds to its end, as docs/protocol.md
+/// describes. In a round, the committee votes on the pay for the work so far. Anyone may appeal the result to a jury of
+/// all validators, and it becomes final afterward. This contract holds no funds: its payments are credits in the
+/// escrow.
 contract Settlements {
     using Deposits for IERC20;
 
-    /// @dev A fee for the backers of a vote, of which `rest` is left for those from `page` on.
+    /// @dev A fee for the backers of a vote, who are the voters for its winning result. `rest` is what is left for
+    /// those from `page` on.
     struct Payout {
         uint96 amount;
         uint96 rest;
@@ -77,18 +83,20 @@ contract Settlements {
     mapping(uint256 => Round) private _rounds;
     mapping(uint256 voteId => Payout) private _payouts;
 
-    /// @notice The round judges the events that precede this one.
+    /// @notice A round has opened. It judges the work and the accusations whose events precede this one.
     event RoundOpened(uint256 indexed jobId, uint32 indexed round, bool closing, address opener);
+    /// @notice The committee has agreed on a result, which can be appealed until `appealEnd`.
     event ResultProposed(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Result result, uint40 appealEnd);
     event Appealed(uint256 indexed jobId, uint32 indexed round, address indexed challenger, uint256 fee);
     event AppealDecided(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Review review);
     /// @notice The result is final. It is shown as applied: `last` if the job ends with it, and without penalties if its
     /// review is Undecided.
     event RoundSettled(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Result result, Review review);
+    /// @notice A round has ended without a result, because no vote reached a quorum in time.
     event RoundFailed(uint256 indexed jobId, uint32 indexed round);
     /// @notice A validator's fee or a challenger's reward was credited, or burned if `account` is zero.
     event FeePaid(uint256 indexed jobId, address indexed account, uint256 amount);
-    /// @notice A jury had more backers than one transaction pays. `continuePayout` pays the others.
+    /// @notice More jurors have earned a fee than one transaction can pay. `continuePayout` pays the others.
     event PayoutSuspended(uint256 indexed jobId, uint64 voteId);
 
     error NothingDue(uint256 jobId);
@@ -113,7 +121,8 @@ contract Settlements {
         (submissions, training, operator) = (submissions_, training_, operator_);
     }
 
-    /// @notice Make every transition that is due. Anyone may call this; after the job's expiry, one call ends it.
+    /// @notice Take every step of a job that is due: form its committee, count a vote, finalize a result, open the
+    /// closing round, or end the job. Anyone may call this. After the job's expiry, one call ends it.
     function advance(uint256 jobId) external {
         if (!isDue(jobId)) revert NothingDue(jobId);
         Job memory job = escrow.job(jobId);
@@ -134,7 +143,8 @@ contract Settlements {
         else if (round_.stage == Stage.Idle) _openRound(jobId, job);
     }
 
-    /// @notice Open interim round `number` of a training job, from `nextRoundAt` on. Anyone may call this.
+    /// @notice Open round `number` of a running training job, so that its work so far gets paid. Anyone may call this
+    /// from `nextRoundAt` on.
     function openRound(uint256 jobId, uint32 number) external {
         (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
         bool running = job.hasWork && block.timestamp < job.workEnd;
@@ -143,7 +153,8 @@ contract Settlements {
         _openRound(jobId, job);
     }
 
-    /// @notice Have the jury repeat round `number`; needs an allowance of `appealFee`.
+    /// @notice Appeal the committee's result of round `number` to a jury of all validators. The caller must have
+    /// approved `appealFee` to this contract.
     function appeal(uint256 jobId, uint32 number) external {
         Round storage round_ = _rounds[jobId];
         if (round_.stage != Stage.Appealable || number != round_.number || block.timestamp >= round_.appealEnd) {
@@ -155,7 +166,8 @@ contract Settlements {
         token.deposit(msg.sender, address(escrow), round_.juryFee);
     }
 
-    /// @notice Credit the next page of a vote's backers, while `unpaid` is not zero. Anyone may call this, at any time.
+    /// @notice Credit their fees to the next group of a vote's backers, while `unpaid` is not zero. Anyone may call
+    /// this, at any time.
     function continuePayout(uint64 voteId) external {
         Payout memory payout = _payouts[voteId];
         delete _payouts[voteId];
@@ -181,7 +193,7 @@ contract Settlements {
         if (!job.hasWork) _endUnused(jobId, job);
     }
 
-    /// @notice Whether `advance` has anything to do.
+    /// @notice Whether `advance` has anything to do for a job now.
     function isDue(uint256 jobId) public view returns (bool) {
         (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
         if (job.state == State.Forming) return block.timestamp >= job.formBy || committees.isDue(jobId);
@@ -192,7 +204,8 @@ contract Settlements {
         return block.timestamp >= job.workEnd && !_registry(job).awaitsInputs(jobId);
     }
 
-    /// @notice The earliest time of the next interim round, or the largest uint40 if there is none.
+    /// @notice The earliest time at which `openRound` can pay a running training job again, or the largest uint40 if it
+    /// cannot.
     function nextRoundAt(uint256 jobId) public view returns (uint40) {
         (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
         uint256 rounds = _interimRounds(job);
@@ -202,15 +215,17 @@ contract Settlements {
         return Math.max(next, block.timestamp) < job.workEnd ? next : NEVER;
     }
 
+    /// @notice The wei that an appeal costs in a job.
     function appealFee(uint256 jobId) public view returns (uint96) {
         return APPEAL_FEE_MULTIPLE * escrow.job(jobId).validatorFee;
     }
 
-    /// @notice The part of a vote's fee that awaits `continuePayout`.
+    /// @notice The wei of a vote's fee that await `continuePayout`.
     function unpaid(uint64 voteId) external view returns (uint96) {
         return _payouts[voteId].rest;
     }
 
+    /// @notice The state of a job's latest round.
     function round(uint256 jobId) external view returns (Round memory) {
         return _rounds[jobId];
     }
@@ -234,6 +249,7 @@ contract Settlements {
         round_.voteId = voting.open(jobId, round_.number, round_.openedAt, window, attempt, contested);
     }
 
+    /// @dev Acts on a vote that is over: proposes its result, decides an appeal, repeats the vote, or fails the round.
     function _tally(uint256 jobId, Job memory job) private {
         Round storage round_ = _rounds[jobId];
         (Vote memory vote, Result memory result) = (voting.vote(round_.voteId), voting.result(round_.voteId));
@@ -276,11 +292,12 @@ contract Settlements {
         return round_.attempt < attempts && block.timestamp + 3 * _window(job, round_.attempt + 1) <= job.expiry;
     }
 
-    /// @dev Jurors never accepted the job's window, so repeated votes allow twice as long.
+    /// @dev Jurors never accepted the job's voting window, so repeated votes allow twice as long.
     function _window(Job memory job, uint8 attempt) private pure returns (uint32) {
         return attempt > 1 ? 2 * job.window : job.window;
     }
 
+    /// @dev Records the jury's answer to an appeal, and slashes the committee's backers if their result was false.
     function _review(uint256 jobId, Review review) private {
         Round storage round_ = _rounds[jobId];
         emit AppealDecided(jobId, round_.number, round_.voteId, review);
@@ -299,6 +316,7 @@ contract Settlements {
         _pay(jobId, address(0), slashed - reward);
     }
 
+    /// @dev Makes a result final: publishes its rewards, applies its penalties, and pays the voters.
     function _finalize(uint256 jobId, Job memory job, uint64 voteId) private {
         (Round storage round_, Result memory result) = (_rounds[jobId], voting.result(voteId));
         (round_.stage, round_.appealEnd) = (Stage.Idle, 0);
@@ -323,7 +341,8 @@ contract Settlements {
         return last ? rest : rest / 2;
     }
 
-    /// @dev As many as half of the fee can pay for, and as fit into the duration.
+    /// @dev The number of rounds while a job runs: as many as half of the fee can pay for, and as fit into the
+    /// duration.
     function _interimRounds(Job memory job) private view returns (uint256) {
         if (job.kind != Kind.Training) return 0;
         Limits memory limits = escrow.limits();
@@ -377,8 +396,9 @@ contract Settlements {
         escrow.end(jobId, state);
     }
 
-    /// @dev The jury earns the members' fees, but at most three times those of the smallest group that can block. That
-    /// group has under a third of the jury, so it never gains by blocking.
+    /// @dev Pays a jury that has taken over because the committee reached no result. The jury earns the members' fees,
+    /// but at most three times those of the smallest group that can block the committee. That group has under a third
+    /// of the jury, so it never gains by blocking.
     function _payAfterFallback(uint256 jobId, uint256 amount) private {
         Committee memory committee = committees.committee(jobId);
         uint256 blocking = committee.accepted - committee.quorum + 1;

@@ -9,24 +9,31 @@ import {Controlled} from "./base/Controlled.sol";
 import {Deposits} from "./base/Deposits.sol";
 import {Sortition} from "./base/Sortition.sol";
 
+/// @notice What a stake is for. An account's stakes as a validator and as a trainer are separate.
 enum Role {
     Validator,
     Trainer
 }
 
 /// @title Stake, its allocation to jobs, and the weights of validators
-/// @notice Amounts are in wei and times in seconds. The balance covers all active and unbonding stake.
+/// @notice Holds the tokens that validators and trainers put at risk. Stake is allocated to a job, that is, locked for
+/// it, and only allocated stake can be slashed. A validator's weight is the part of its stake that counts in committee
+/// draws and juries. New stake gains weight after it has matured, and weight lapses unless its lease is renewed.
+/// Amounts are in wei and times in seconds. The contract's balance covers all active and unbonding stake.
 contract StakeManager is Controlled {
     using Checkpoints for Checkpoints.Trace160;
     using Deposits for IERC20;
     using SafeERC20 for IERC20;
     using Sortition for Sortition.Tree;
 
-    /// @param allocated Part of `active`.
+    /// @notice One account's stake in one role.
+    /// @param allocated The part of `active` that is locked for jobs.
     /// @param maturesAt When a validator's latest deposit can gain weight; zero once it has.
-    /// @param number A validator's place in the sortition tree.
-    /// @param leaseEnd From when anyone may call `lapse`, unless the validator renews.
+    /// @param number A validator's index in the tree from which committees are drawn.
+    /// @param leaseEnd The time from which anyone may call `lapse`, unless the validator renews its lease.
     /// @param warned Whether the lease has run out once, so that `leaseEnd` is the end of the grace period.
+    /// @param active The stake that is not being withdrawn.
+    /// @param readyAt When the `unbonding` stake can be withdrawn.
     struct Account {
         uint96 active;
         uint96 allocated;
@@ -85,7 +92,8 @@ contract StakeManager is Controlled {
         (maturitySeconds, unbondSeconds, leaseSeconds) = (maturitySeconds_, unbondSeconds_, leaseSeconds_);
     }
 
-    /// @notice Add stake; needs an allowance. This restarts the delay of a validator's stake that has not matured.
+    /// @notice Deposit tokens as stake. The caller must have approved them to this contract. For a validator, this
+    /// restarts the wait of any stake that has not matured.
     function stake(Role role, uint96 amount) external {
         if (amount == 0) revert ZeroAmount();
         // New tokens must not inherit the weight of slashed ones.
@@ -104,7 +112,8 @@ contract StakeManager is Controlled {
         _startMaturing(msg.sender);
     }
 
-    /// @notice Keep the caller's weight for another `leaseSeconds`. Weight that has lapsed matures anew.
+    /// @notice Keep the caller's weight as a validator for another `leaseSeconds`. Weight that has lapsed must mature
+    /// anew.
     function renew() external {
         Account storage account = _accounts[Role.Validator][msg.sender];
         if (account.active < minValidatorStake) revert BelowMinimumStake(account.active, minValidatorStake);
@@ -112,8 +121,8 @@ contract StakeManager is Controlled {
         if (_weights[msg.sender].latest() == 0 && account.maturesAt == 0) _startMaturing(msg.sender);
     }
 
-    /// @notice Warn a validator whose lease has ended; after the grace period, take its weight. It keeps its stake, its
-    /// seats, and its vote in the rounds that are open. Anyone may call this.
+    /// @notice Warn a validator that has not renewed its lease in time or, after the grace period, remove its weight.
+    /// It keeps its stake, its places on committees, and its vote in the rounds that are open. Anyone may call this.
     /// @dev When a chain resumes after a long halt, every lease has ended. Without the warning, the first validator to
     /// act could lapse all others.
     function lapse(address operator) external {
@@ -125,7 +134,8 @@ contract StakeManager is Controlled {
         _setWeight(operator, 0);
     }
 
-    /// @notice Raise a validator's weight to its stake, from `maturesAt` on. Anyone may call this.
+    /// @notice Make all of a validator's stake count in committee draws and juries, once it is old enough. Anyone may
+    /// call this.
     function mature(address operator) public {
         Account storage account = _accounts[Role.Validator][operator];
         if (account.maturesAt == 0 || block.timestamp < account.maturesAt) revert NothingToMature(operator);
@@ -134,14 +144,16 @@ contract StakeManager is Controlled {
         Bounds.check("total weight", _tree.totalAt(uint40(block.timestamp)), 0, type(uint96).max);
     }
 
-    /// @notice Lower a validator's weight to its stake. Anyone may call this.
-    /// @dev Slashing does not, so that the gas of ending a job never depends on the number of validators.
+    /// @notice Lower a validator's weight to its stake, if that has shrunk, as after slashing. Anyone may call this.
+    /// @dev Slashing does not do this itself, so that the gas of ending a job never depends on the number of
+    /// validators.
     function limitWeight(address operator) public {
         uint96 active = _accounts[Role.Validator][operator].active;
         if (active < _weights[operator].latest()) _setWeight(operator, active);
     }
 
-    /// @notice Start unbonding unallocated stake. This restarts the delay of stake that is already unbonding.
+    /// @notice Start the wait after which stake that no job has locked can be withdrawn. This restarts the wait of
+    /// stake that is already unbonding.
     function requestWithdraw(Role role, uint96 amount) external {
         if (amount == 0) revert ZeroAmount();
         Account storage account = _withUnallocated(role, msg.sender, amount);
@@ -152,7 +164,7 @@ contract StakeManager is Controlled {
         if (role == Role.Validator) limitWeight(msg.sender);
     }
 
-    /// @notice Withdraw all unbonded stake.
+    /// @notice Transfer to the caller all its stake whose wait after `requestWithdraw` is over.
     function withdraw(Role role) external returns (uint256 amount) {
         Account storage account = _accounts[role][msg.sender];
         amount = account.unbonding;
@@ -163,18 +175,20 @@ contract StakeManager is Controlled {
         token.safeTransfer(msg.sender, amount);
     }
 
-    /// @notice Allocate stake to a job. The caller records the amount, and releases or slashes no more than that.
+    /// @notice Lock a part of an account's stake for a job. The caller records the amount, and releases or slashes no
+    /// more than that.
     function allocate(Role role, address operator, uint256 jobId, uint96 amount) external onlyController {
         _withUnallocated(role, operator, amount).allocated += amount;
         emit Allocated(role, operator, jobId, amount);
     }
 
+    /// @notice Unlock stake that `allocate` has locked for a job.
     function release(Role role, address operator, uint256 jobId, uint96 amount) external onlyController {
         _accounts[role][operator].allocated -= amount;
         emit Released(role, operator, jobId, amount);
     }
 
-    /// @notice Take allocated stake and transfer it to `recipient`.
+    /// @notice Confiscate stake that is locked for a job, and transfer it to `recipient`.
     function slash(Role role, address operator, uint256 jobId, uint96 amount, address recipient)
         external
         onlyController
@@ -186,25 +200,30 @@ contract StakeManager is Controlled {
         token.safeTransfer(recipient, amount);
     }
 
-    /// @notice Active stake, including the allocated part.
+    /// @notice An account's stake in a role, including the part that jobs have locked, and without what is being
+    /// withdrawn.
     function stakeOf(Role role, address operator) external view returns (uint256) {
         return _accounts[role][operator].active;
     }
 
+    /// @notice The full state of an account's stake in a role.
     function accountOf(Role role, address operator) external view returns (Account memory) {
         return _accounts[role][operator];
     }
 
-    /// @notice A validator's matured stake at `time`, or zero if that was below the minimum.
+    /// @notice A validator's weight in committee draws and juries at `time`: its matured stake, or zero if that was
+    /// below the minimum.
     function weightAt(address operator, uint40 time) external view returns (uint96) {
         return uint96(_weights[operator].upperLookupRecent(time));
     }
 
+    /// @notice The sum of all validators' weights at `time`.
     function totalWeightAt(uint40 time) external view returns (uint96) {
         return uint96(_tree.totalAt(time));
     }
 
-    /// @notice Draw `count` tickets by the weights at `time`, whose total must not be zero.
+    /// @notice Draw `count` tickets for a committee at random, in proportion to the validators' weights at `time`.
+    /// Their total must not be zero.
     /// @return holders The validator of each ticket.
     function draw(uint40 time, uint256 count, bytes32 seed) external view returns (address[] memory holders) {
         uint256[] memory numbers = _tree.draw(time, count, seed);

@@ -14,12 +14,13 @@ import {IRegistry} from "./interfaces/IRegistry.sol";
 import {Job, JobEscrow, JobTerms, Kind, State} from "./JobEscrow.sol";
 import {Result} from "./Voting.sol";
 
-/// @param price Wei that an ordinary item earns.
-/// @param maxItems Items per submission.
-/// @param maxSubmissions With `maxTotalItems`, bounds the work that validators accept.
-/// @param bond Wei deposited with each submission until its data has proved available.
-/// @param maxTotalItems Items of all submissions together.
-/// @param strangerFee The least fee of an uninvited submission, in wei. It makes splitting a lot among accounts costly.
+/// @notice The terms of a data campaign, in addition to its `JobTerms`.
+/// @param price The wei that an ordinary item earns.
+/// @param maxItems The most items in one submission.
+/// @param maxSubmissions The most submissions. With `maxTotalItems`, it bounds the work that validators accept.
+/// @param bond The wei that each submission deposits until its data has proved available.
+/// @param maxTotalItems The most items of all submissions together.
+/// @param strangerFee The least fee of an uninvited submission, in wei. It makes splitting data among accounts costly.
 struct CampaignTerms {
     uint96 price;
     uint32 maxItems;
@@ -30,13 +31,14 @@ struct CampaignTerms {
     bool invitedOnly;
 }
 
-/// @notice What a contributor commits to.
+/// @notice A submission as a contributor announces it, before it reveals where the data is.
 /// @param itemCount The number of items that it must reveal.
-/// @param invitation The key of the invitation that it uses; zero for a stranger.
+/// @param invitation The key of the invitation that it uses; zero for a stranger, who has none.
 /// @param minGuaranteed The commitment reverts unless the budget covers this many of its items.
 /// @param minUnchecked For a stranger, it also reverts unless this many fit under the cap on unchecked items.
 /// @param redemption For the first use of a link: its key's EIP-712 signature of `Redeem`. On a hosted network, the
 /// operator's signature instead extends the invitation of the contributor's own address by `itemCount`.
+/// @param commitment The result of `commitmentOf`.
 struct Lot {
     bytes32 commitment;
     uint32 itemCount;
@@ -46,7 +48,8 @@ struct Lot {
     bytes redemption;
 }
 
-/// @notice A sponsor's word for one contributor. Its key is that contributor's address, or that of a link's secret.
+/// @notice A sponsor's reservation of a part of the budget for one contributor, whom it vouches for. Its key is that
+/// contributor's address, or the address of a link's secret.
 /// @param holder The only account that may use it; zero while a link is unused.
 /// @param maxItems Its holder earns at most the price of this many items, bonuses included.
 /// @param freeItems The items that it has committed without a fee. Unlike `usedItems`, a withdrawal does not lower it.
@@ -57,8 +60,9 @@ struct Invitation {
     uint32 freeItems;
 }
 
-/// @notice What a campaign has taken in. `submissions` and `itemCount` bound the validators' work, and never fall.
-/// @param queuedItems The items of all places in the queue.
+/// @notice The counts of what a campaign has received. `submissions` and `itemCount` bound the validators' work, and
+/// never fall.
+/// @param queuedItems The items of all invitations and uninvited submissions, which queue for the budget.
 /// @param strangersItems The part of `queuedItems` that has no invitation.
 /// @param unrevealed The number of submissions in the state Committed.
 struct Intake {
@@ -69,6 +73,8 @@ struct Intake {
     uint32 unrevealed;
 }
 
+/// @notice The stage of a submission. It is Expired if it was not revealed in time, and Revoked if its contributor
+/// withdrew it.
 enum SubmissionState {
     None,
     Committed,
@@ -77,9 +83,11 @@ enum SubmissionState {
     Expired
 }
 
+/// @notice A submission to a campaign as the chain records it. Its data is stored elsewhere.
 /// @param shown Whether it was revealed, and not revoked before the campaign closed.
-/// @param revealBy The time from which it can no longer be revealed: one window after its commitment. On a deployment
-/// with an operator, it is no sooner than the campaign's close, and no later than the escrow's `operatorDeadline`.
+/// @param revealBy The time from which it can no longer be revealed: one voting window after its commitment. On a
+/// deployment with an operator, the deadline is no sooner than the campaign's close, and no later than the escrow's
+/// `operatorDeadline`.
 /// @param payer The account that paid the bond; zero once the bond is settled.
 /// @param guaranteedItems How many of its items the budget covers, whatever others do later.
 struct Submission {
@@ -95,17 +103,22 @@ struct Submission {
 }
 
 /// @title Data submissions by commit and reveal, and the queue for a campaign's budget
-/// @notice A submission's ID is `jobId << 32 | number`, where numbers count from one in commit order.
-/// An invitation takes a place in the queue when it is made, and a stranger when it commits. Validators pay no place
-/// more than the price of its items. Places join only at the end and never grow, so the part of a place that the
-/// budget covers on arrival stays covered.
+/// @notice Registers the submissions to data campaigns. A contributor first commits to a hash, and reveals the data's
+/// CID later, so that nobody can copy the data and claim to have been first.
+/// A submission's ID is `jobId << 32 | number`, where numbers count from one in commit order.
+/// @dev An invitation takes a place in the queue for the budget when it is made, and a stranger, a contributor without
+/// one, when it commits. Validators pay no place more than the price of its items. Places join only at the end and
+/// never grow, so the part of a place that the budget covers on arrival stays covered.
 contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     using Deposits for IERC20;
 
     uint256 public constant MIN_CAPACITY = 64;
-    /// @dev A result's penalties have a bit for each submission, and its document one block for all contributors' rewards.
+    /// @notice The most submissions that a campaign may allow.
+    /// @dev A result's penalties have a bit for each submission, and its document has one IPFS block for all
+    /// contributors' rewards.
     uint256 public constant MAX_CAPACITY = 15_000;
-    /// @dev Its eighth power times any reward fits in 256 bits.
+    /// @notice The most items that a campaign may allow.
+    /// @dev Its eighth power times any reward fits in 256 bits, which `submissionFee` needs.
     uint256 public constant MAX_TOTAL_ITEMS = 2 ** 20;
     /// @dev The share of the budget that validators pay, in commit order, for strangers' items that they cannot check.
     uint256 private constant UNCHECKED_PERCENT = 50;
@@ -158,7 +171,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         uint32 itemCount,
         string cid
     );
-    /// @param deferred Whether the submission is still scored. Its keys are then kept until the notice after the job's end.
+    /// @notice A contributor has withdrawn a submission.
+    /// @param deferred Whether the submission is still scored, because the campaign had already closed.
     event Revoked(uint256 indexed submissionId, uint256 indexed jobId, address indexed contributor, bool deferred);
     event Expired(uint256 indexed submissionId, uint256 indexed jobId);
     /// @param returned Whether the bond was credited to its payer; otherwise it was burned.
@@ -198,7 +212,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         (token, escrow, minSubmissionFee, maxBond) = (token_, escrow_, minSubmissionFee_, maxBond_);
     }
 
-    /// @notice Open a campaign. The escrow needs an allowance of the reward and the opening fee.
+    /// @notice Open a campaign that pays for data. The caller must have approved the reward and the opening fee to the
+    /// escrow.
     function openCampaign(JobTerms calldata job, CampaignTerms calldata terms_) external returns (uint256 jobId) {
         checkTerms(job, terms_);
         jobId = escrow.open(msg.sender, Kind.Campaign, job);
@@ -235,13 +250,15 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         emit InvitationRevoked(jobId, invitation);
     }
 
-    /// @notice Commit to a submission. Needs an allowance of the bond and `submissionFee`.
+    /// @notice Announce a submission by its hash, to be revealed later. The caller must have approved the bond and
+    /// `submissionFee` to this contract.
     /// @param maxFee The highest submission fee that the caller accepts.
     function commit(uint256 jobId, Lot calldata lot, uint256 maxFee) external returns (uint256 submissionId) {
         return _commit(jobId, msg.sender, lot, maxFee);
     }
 
-    /// @notice Commit for a contributor that needs neither ether nor tokens. The caller pays the fee and the bond.
+    /// @notice Like `commit`, on behalf of a contributor, who then needs neither ether nor tokens. The caller pays the
+    /// fee and the bond.
     /// @param signature The contributor's EIP-712 or ERC-1271 signature of `Commit`.
     function commitFor(
         uint256 jobId,
@@ -256,7 +273,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         return _commit(jobId, contributor, lot, maxFee);
     }
 
-    /// @notice Reveal a submission. Anyone with the salt may.
+    /// @notice Publish the CID and the Merkle root of a committed submission, so that validators can fetch and score
+    /// it. Anyone with the salt may call this.
     /// @dev Wait until the commitment is final, or a reorg could put a copy ahead of it.
     function reveal(uint256 submissionId, bytes32 itemsRoot, uint32 itemCount, string calldata cid, bytes32 salt) external {
         Submission storage entry = _submissions[submissionId];
@@ -271,7 +289,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         emit Revealed(submissionId, jobId, contributor, itemsRoot, itemCount, cid);
     }
 
-    /// @notice Take the places and bonds of those of these submissions that are overdue. Anyone may call this.
+    /// @notice Cancel those of these submissions that were not revealed in time, which frees their part of the budget
+    /// and burns their bonds. Anyone may call this.
     function expire(uint256[] calldata submissionIds) external {
         for (uint256 i = 0; i < submissionIds.length; ++i) {
             uint256 submissionId = submissionIds[i];
@@ -282,13 +301,14 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         }
     }
 
-    /// @notice Revoke a submission, at any time. Until the campaign closes, this forfeits its place and its bond.
+    /// @notice Withdraw a submission as its contributor, at any time. Before the campaign closes, this forfeits its pay
+    /// and its bond.
     function revoke(uint256 submissionId) external {
         if (_submissions[submissionId].contributor != msg.sender) revert NotContributor(submissionId, msg.sender);
         _revoke(submissionId);
     }
 
-    /// @notice Revoke a submission for a contributor without ether.
+    /// @notice Like `revoke`, on behalf of a contributor that has no ether.
     /// @param signature The contributor's EIP-712 or ERC-1271 signature of `Revoke`.
     function revokeFor(uint256 submissionId, bytes calldata signature) external {
         Submission storage entry = _submissions[submissionId];
@@ -297,7 +317,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         _revoke(submissionId);
     }
 
-    /// @notice Return or burn a bond after the job has ended. Anyone may call this.
+    /// @notice After a campaign has ended, return a submission's bond, or burn it if the data was never revealed or was
+    /// unavailable. Anyone may call this.
     function settleBond(uint256 submissionId) external {
         (Submission storage entry, uint256 jobId) = (_submissions[submissionId], submissionId >> 32);
         if (entry.payer == address(0) || escrow.job(jobId).endedAt == 0) revert BondNotDue(submissionId);
@@ -338,12 +359,13 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         Bounds.check("strangerFee", terms_.strangerFee, minSubmissionFee, maxStrangerFee);
     }
 
-    /// @notice The fee that submission `number` burns, if it adds `itemCount` items to `earlierItems`.
-    /// @dev Using up either the submissions or the items costs more than the reward, even with invitations. The curve for
-    /// items is the steeper one, because honest contributors may need half of them: that costs 1/256 of the reward.
+    /// @notice The fee in wei that is burned for a campaign's submission `number`, if that adds `itemCount` items to
+    /// `earlierItems`.
+    /// @dev Using up either the submissions or the items costs more than the reward, even with invitations. The curve
+    /// for items is the steeper one, because honest contributors may need half of them: that costs 1/256 of the reward.
     /// A stranger pays at least a tenth of the budget that its place can hold. Nobody can tell junk from data until the
-    /// vote, so one cheap commitment could otherwise keep everybody else from a guarantee.
-    /// On a hosted network an invited submission is free, and `FREE_FILLS` bounds the room that one person can waste.
+    /// vote, so one cheap commitment could otherwise keep everybody else from a guarantee. On a hosted network an
+    /// invited submission is free, and `FREE_FILLS` bounds the room that one person can waste.
     function submissionFee(uint256 jobId, uint256 number, uint256 earlierItems, uint256 itemCount, bool invited)
         public
         view
@@ -360,7 +382,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         fee += reward * ((earlierItems + itemCount) ** 8 - earlierItems ** 8) / room ** 8;
     }
 
-    /// @notice The commitment to a submission. It names the contributor, so that a copy cannot be revealed.
+    /// @notice The hash by which a contributor commits to a submission. It names the contributor, so that a copied
+    /// commitment cannot be revealed.
     function commitmentOf(
         uint256 jobId,
         address contributor,
@@ -373,14 +396,17 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         return keccak256(abi.encode(block.chainid, address(this), jobId, contributor, content, salt));
     }
 
+    /// @notice The terms of a campaign.
     function terms(uint256 jobId) external view returns (CampaignTerms memory) {
         return _terms[jobId];
     }
 
+    /// @notice The counts of the submissions and items that a campaign has received.
     function intake(uint256 jobId) external view returns (Intake memory) {
         return _intakes[jobId];
     }
 
+    /// @notice The state of a submission.
     function submission(uint256 submissionId) external view returns (Submission memory) {
         return _submissions[submissionId];
     }
@@ -511,6 +537,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         entry.freeItems += lot.itemCount;
     }
 
+    /// @dev Counts a submission and its items against the campaign's capacity, and returns its fee.
     function _takeRoom(uint256 jobId, Lot memory lot) private returns (uint256 fee) {
         Intake storage taken = _intakes[jobId];
         taken.submissions += 1;

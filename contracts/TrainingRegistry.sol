@@ -10,10 +10,11 @@ import {Job, JobEscrow, JobTerms, Kind, State} from "./JobEscrow.sol";
 import {Role, StakeManager} from "./StakeManager.sol";
 import {Result} from "./Voting.sol";
 
-/// @param ratePerSample Wei for a certified sample.
-/// @param stake Wei that a seat allocates, and that its trainer loses if it cheats.
-/// @param minTrainers The minimum size of the first roster.
-/// @param seats The most trainers that work at one time.
+/// @notice The terms of a training job, in addition to its `JobTerms`.
+/// @param ratePerSample The wei that a trainer earns for each sample in a certified step.
+/// @param stake The wei of stake that a working trainer locks, and loses if it cheats.
+/// @param minTrainers The number of trainers that must be ready before training begins.
+/// @param seats The number of places for trainers, which is the most that work at one time.
 struct TrainingTerms {
     uint96 ratePerSample;
     uint96 stake;
@@ -22,8 +23,10 @@ struct TrainingTerms {
     uint16 seats;
 }
 
+/// @notice The state of one trainer in one job.
 /// @param peerKey The key that the trainer had bound when it joined; zero if it has not joined.
-/// @param wasSeated Whether it has or had a seat. Until then, none of its stake is allocated.
+/// @param wasSeated Whether it has or had a seat, a place in the job. Until then, none of its stake is locked.
+/// @param allocation The wei of its stake that are locked for the job.
 struct Trainer {
     bytes32 peerKey;
     uint96 allocation;
@@ -32,13 +35,14 @@ struct Trainer {
     bool wasSeated;
 }
 
-/// @notice The committee's list of all trainers that have a seat from now on.
+/// @notice The committee's list of all trainers that have a seat, a place in the job, from now on.
 struct Seating {
     address[] trainers;
 }
 
-/// @notice The committee's statement that it has checked the steps from the head up to `step`.
-/// @param step The number of certified steps afterwards.
+/// @notice The committee's statement that it has checked the training steps after the last certified one, up to `step`.
+/// Only certified steps are paid.
+/// @param step The number of certified steps afterward.
 /// @param record The digest of the last step's record.
 /// @param state The digest of the state after that step.
 /// @param segmentCid The file with the records of the new steps.
@@ -49,9 +53,10 @@ struct Certificate {
     string segmentCid;
 }
 
-/// @notice The committee's order to continue from the head, without the uncertified steps.
+/// @notice The committee's order to start the trainers' swarm anew from the last certified step, without any later
+/// steps. One run of the swarm between two such restarts is a launch.
 /// @param roster The trainers that begin.
-/// @param expelled Trainers that a replay has convicted.
+/// @param expelled The trainers that a recomputation has proved to be cheating.
 /// @param opensAt Other trainers may take part once this many steps are certified.
 struct Launch {
     address[] roster;
@@ -59,9 +64,10 @@ struct Launch {
     uint32 opensAt;
 }
 
-/// @notice Where the committee's moves have led.
+/// @notice A training job's certified progress, to which the committee's certificates, restarts and seatings, its
+/// moves, have led.
 /// @param step The number of certified steps.
-/// @param launch Counts from one; zero before the first restart.
+/// @param launch The number of the swarm's current run, from one; zero before training begins.
 /// @param link The digest of the latest move, which covers all earlier ones; zero at first.
 struct Head {
     uint32 step;
@@ -69,14 +75,15 @@ struct Head {
     bytes32 link;
 }
 
-/// @param bonded Whether the bond is still allocated.
+/// @notice A claim that a training step is false, for which the accuser has locked a bond from its stake in `role`.
+/// @param bonded Whether the bond is still locked.
 struct Accusation {
     address accuser;
     Role role;
     bool bonded;
 }
 
-/// @notice How far rounds have got with a job's accusations, which are numbered from zero.
+/// @notice How many of a job's accusations the rounds have dealt with. Accusations are numbered from zero.
 /// @param count How many were made.
 /// @param heard How many preceded the latest round.
 /// @param judged How many preceded the latest final round.
@@ -91,7 +98,8 @@ struct Docket {
 }
 
 /// @title Trainers and their stake, the committee's moves, and accusations
-/// @notice Implements docs/explanation/audit.md. Holds no funds.
+/// @notice Registers the trainers of training jobs, records which steps the committee has certified, and slashes the
+/// trainers whom an accusation has proved to be cheating. See docs/explanation/audit.md. This contract holds no funds.
 contract TrainingRegistry is IRegistry, Controlled {
     enum Move {
         Certify,
@@ -99,12 +107,14 @@ contract TrainingRegistry is IRegistry, Controlled {
         Seat
     }
 
-    /// @notice A result's document names every paid trainer, and must fit into one block.
+    /// @notice The most trainers that may ever work in one job. A result's document names each, and must fit into one
+    /// IPFS block.
     uint256 public constant MAX_TRAINERS = 4096;
     uint256 public constant MAX_ROSTER = 64;
     uint256 public constant MAX_EXPELLED = 256;
     uint256 public constant MAX_NAMED_TRAINERS = 256;
-    /// @notice Accusations between two final rounds: for the sponsor, for each member, and for all others together.
+    /// @notice The most accusations between two final rounds: for the sponsor, for each committee member, and for all
+    /// others together.
     uint256 public constant ACCUSATION_QUOTA = 16;
     /// @dev A bond, and an accuser's reward, is the trainer stake divided by this.
     uint96 private constant STAKE_DIVISOR = 4;
@@ -118,7 +128,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     uint96 public immutable minTrainerStake;
     uint96 public immutable maxTrainerStake;
 
-    /// @notice The peer key that a wallet bound last.
+    /// @notice The public key of the network peer that a wallet has named last with `bindPeer`.
     mapping(address wallet => bytes32) public peerOf;
     mapping(uint256 => TrainingTerms) private _terms;
     mapping(uint256 jobId => bool) private _namesTrainers;
@@ -145,7 +155,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     event TrainerBanned(uint256 indexed jobId, address indexed trainer, uint256 slashed);
     /// @param signers How many members signed.
     event Certified(uint256 indexed jobId, uint32 launch, Certificate certificate, uint16 signers, bytes32 link);
-    /// @param step The head from which launch `number` begins.
+    /// @param step The number of certified steps, from which the swarm's run `number` begins.
     event Restarted(uint256 indexed jobId, uint32 number, uint32 step, Launch launch, bytes32 link);
     event Accused(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 bond, string cid);
     event AccuserRewarded(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 amount);
@@ -180,19 +190,20 @@ contract TrainingRegistry is IRegistry, Controlled {
         (minTrainerStake, maxTrainerStake) = (minTrainerStake_, maxTrainerStake_);
     }
 
-    /// @notice Bind an Ed25519 peer key to the caller. Keys are not exclusive, so that nobody can squat on one.
+    /// @notice Declare the Ed25519 key with which the caller's node signs on the peer-to-peer network. Keys are not
+    /// exclusive, so that nobody can block one by claiming it first.
     function bindPeer(bytes32 peerKey, bytes calldata signature) external {
         if (peerKey == 0 || signature.length != 64) revert InvalidPeerBinding(peerKey, signature.length);
         peerOf[msg.sender] = peerKey;
         emit PeerBound(msg.sender, peerKey, signature);
     }
 
-    /// @notice Publish the address of the caller's peer, for nodes that know only the chain.
+    /// @notice Publish the network address of the caller's node, so that nodes that know only the chain can find it.
     function announcePeer(bytes16 host, uint16 port) external {
         emit PeerAnnounced(msg.sender, host, port);
     }
 
-    /// @notice Open a training job. The escrow needs an allowance of the reward and the opening fee.
+    /// @notice Open a training job. The caller must have approved the reward and the opening fee to the escrow.
     /// @param trainers The only wallets that may ever join; empty if anyone may.
     function openTraining(JobTerms calldata job, TrainingTerms calldata terms_, address[] calldata trainers)
         external
@@ -211,8 +222,10 @@ contract TrainingRegistry is IRegistry, Controlled {
         emit TrainingOpened(jobId, terms_, trainers);
     }
 
-    /// @notice Apply for a seat in a job whose committee has formed. This lets the committee allocate the job's stake.
-    /// @dev Each wallet gets a lot, so it must have that stake now. Moving it to another wallet means unbonding it.
+    /// @notice Apply for a seat, a place as a trainer, in a job whose committee has formed. This lets the committee
+    /// lock the job's stake.
+    /// @dev Each wallet gets a chance in the draw of seats, so it must have that stake now. Moving it to another wallet
+    /// means unbonding it.
     function join(uint256 jobId) external {
         if (_requireRunning(jobId).canceledAt != 0) revert NotRunning(jobId);
         if (!admits(jobId, msg.sender)) revert NotNamed(jobId, msg.sender);
@@ -225,7 +238,8 @@ contract TrainingRegistry is IRegistry, Controlled {
         emit TrainerJoined(jobId, msg.sender, peerKey);
     }
 
-    /// @notice Leave a job without ever having had a seat. The caller may join again.
+    /// @notice Withdraw an application to train in a job, if the caller has never been given a place. The caller may
+    /// join again.
     /// @dev Unlike `leave`, this fails if a seat has just been given, whose stake would stay locked for nothing.
     function stopWaiting(uint256 jobId) public {
         Trainer storage entry = _trainers[jobId][msg.sender];
@@ -234,7 +248,7 @@ contract TrainingRegistry is IRegistry, Controlled {
         emit TrainerLeft(jobId, msg.sender);
     }
 
-    /// @notice Leave a job. Before work has begun, this releases the stake and allows joining again.
+    /// @notice Leave a job as a trainer. Before work has begun, this unlocks the stake and allows joining again.
     function leave(uint256 jobId) external {
         Trainer storage entry = _trainers[jobId][msg.sender];
         if (entry.peerKey != 0 && !entry.wasSeated) return stopWaiting(jobId);
@@ -247,14 +261,16 @@ contract TrainingRegistry is IRegistry, Controlled {
         _trainerCounts[jobId] -= 1;
     }
 
-    /// @notice Release a trainer's stake once it `isReleasable`. Anyone may call this.
+    /// @notice Unlock a trainer's stake after the job has ended. Anyone may call this.
     function release(uint256 jobId, address account) external {
         if (!isReleasable(jobId, account)) revert NothingToRelease(jobId, account);
         _release(jobId, account);
     }
 
-    /// @notice Extend the head. Certifying the last step ends the work. Anyone may send a signed move.
-    /// @param signatures Concatenated EIP-191 signatures of the move's digest by a quorum, in ascending order of signer.
+    /// @notice Record that the committee has checked further training steps, so that they will be paid. Certifying the
+    /// last step ends the work. Anyone may send the committee's signatures.
+    /// @param signatures Concatenated EIP-191 signatures of the move's digest by a quorum, in ascending order of
+    /// signer.
     function certify(uint256 jobId, Certificate calldata certificate, bytes calldata signatures) external {
         Head storage head_ = _heads[jobId];
         uint32 steps = _terms[jobId].steps;
@@ -269,7 +285,8 @@ contract TrainingRegistry is IRegistry, Controlled {
         if (certificate.step == steps) escrow.endWork(jobId);
     }
 
-    /// @notice Begin the next launch from the head. The contract does not check whom the committee names.
+    /// @notice Start the trainers' swarm anew from the last certified step, as the committee has ordered. The contract
+    /// does not check whom the committee names.
     /// @param signatures As for `certify`.
     function restart(uint256 jobId, Launch calldata launch, bytes calldata signatures) external {
         Job memory job = _requireRunning(jobId);
@@ -282,8 +299,9 @@ contract TrainingRegistry is IRegistry, Controlled {
         if (!job.hasWork) escrow.recordWork(jobId);
     }
 
-    /// @notice Say who has a seat, and allocate the stake of those that are new. The launch and its steps continue.
-    /// A trainer that loses its seat keeps its allocation, so that its past steps can still be accused.
+    /// @notice Record which trainers the committee has given a seat, a place in the job, and lock the stake of those
+    /// that are new. Training goes on without a restart. The stake of a trainer that loses its seat stays locked, so
+    /// that its past steps can still be accused.
     /// @param signatures As for `certify`.
     function seat(uint256 jobId, Seating calldata seating, bytes calldata signatures) external {
         if (_requireRunning(jobId).canceledAt != 0) revert NotRunning(jobId);
@@ -296,7 +314,8 @@ contract TrainingRegistry is IRegistry, Controlled {
         emit Seated(jobId, seating.trainers, taken, link);
     }
 
-    /// @notice Accuse a step of being false. This allocates `bondOf(jobId)` of the caller's stake in `role`.
+    /// @notice Accuse a training step of being false. This locks `bondOf(jobId)` of the caller's stake in `role`, which
+    /// is burned if the accusation is dismissed.
     /// @param cid The file with the step's record and the state before it.
     function accuse(uint256 jobId, Role role, string calldata cid) external {
         (Job memory job, Docket storage docket_) = (escrow.job(jobId), _dockets[jobId]);
@@ -314,7 +333,7 @@ contract TrainingRegistry is IRegistry, Controlled {
         stakes.allocate(role, msg.sender, jobId, bondOf(jobId));
     }
 
-    /// @notice Release an accuser's bond once it `isBondReleasable`. Anyone may call this.
+    /// @notice Unlock an accuser's bond once it `isBondReleasable`. Anyone may call this.
     function releaseBond(uint256 jobId, uint32 number) external {
         if (!isBondReleasable(jobId, number)) revert BondNotReleasable(jobId, number);
         Accusation storage accusation_ = _accusations[jobId][number];
@@ -368,43 +387,51 @@ contract TrainingRegistry is IRegistry, Controlled {
         Bounds.check("seats", terms_.seats, terms_.minTrainers, MAX_ROSTER);
     }
 
-    /// @notice Whether a job's sponsor has named this wallet as a trainer, or has named nobody.
+    /// @notice Whether a wallet may join a job as a trainer, because the sponsor has named it or has named nobody.
     function admits(uint256 jobId, address wallet) public view returns (bool) {
         return !_namesTrainers[jobId] || _isNamed[jobId][wallet];
     }
 
-    /// @notice Whether a trainer's stake is still allocated to a job that has ended. Until then, it can be accused.
+    /// @notice Whether `release` can unlock a trainer's stake, because the job has ended. Until the end, the trainer
+    /// can be accused.
     function isReleasable(uint256 jobId, address account) public view returns (bool) {
         return _trainers[jobId][account].allocation != 0 && escrow.job(jobId).endedAt != 0;
     }
 
-    /// @notice Whether a bond is still allocated, although a final round has covered it or the job has ended.
+    /// @notice Whether `releaseBond` can unlock an accusation's bond, because a final round has spared it or the job
+    /// has ended.
     function isBondReleasable(uint256 jobId, uint32 number) public view returns (bool) {
         if (!_accusations[jobId][number].bonded) return false;
         return number < _dockets[jobId].judged || escrow.job(jobId).endedAt != 0;
     }
 
-    /// @notice The stake that an accusation allocates, in wei.
+    /// @notice The wei of stake that an accusation locks in a job.
     function bondOf(uint256 jobId) public view returns (uint96) {
         return _terms[jobId].stake / STAKE_DIVISOR;
     }
 
+    /// @notice A job's number of certified steps, the number of its swarm's current run, and the digest of the
+    /// committee's latest move.
     function head(uint256 jobId) external view returns (Head memory) {
         return _heads[jobId];
     }
 
+    /// @notice How many accusations a job has, and how many of them the rounds have dealt with.
     function docket(uint256 jobId) external view returns (Docket memory) {
         return _dockets[jobId];
     }
 
+    /// @notice Who has made one of a job's accusations, and whether its bond is still locked.
     function accusation(uint256 jobId, uint32 number) external view returns (Accusation memory) {
         return _accusations[jobId][number];
     }
 
+    /// @notice The state of a trainer in a job.
     function trainer(uint256 jobId, address account) external view returns (Trainer memory) {
         return _trainers[jobId][account];
     }
 
+    /// @notice The terms of a training job.
     function terms(uint256 jobId) external view returns (TrainingTerms memory) {
         return _terms[jobId];
     }

@@ -7,12 +7,13 @@ import {Controlled} from "./base/Controlled.sol";
 import {Committee, Committees} from "./Committees.sol";
 import {StakeManager} from "./StakeManager.sol";
 
-/// @notice The outcome of a round. Voters agree only if all fields are equal.
-/// @param total Cumulative rewards under `root`, in wei.
+/// @notice The outcome of a round: the rewards and the penalties. Voters agree only if all fields are equal.
+/// @param total The sum of the rewards under `root`, in wei.
 /// @param last In an interim round, whether the work ends. `RoundSettled` shows instead whether the job has ended.
 /// @param penalties For training, `accusation << 160 | culprit`, where culprit zero dismisses the accusation. For a
 /// campaign, a bitmap of the unavailable submissions.
-/// @param evidenceCid The evidence document. A ballot without one is an abstention.
+/// @param evidenceCid The document that lists the rewards and their reasons. A ballot without one is an abstention.
+/// @param root The Merkle root of each account's cumulative reward.
 struct Result {
     bytes32 root;
     uint96 total;
@@ -21,7 +22,9 @@ struct Result {
     string evidenceCid;
 }
 
-/// @param witness A value that only recomputation yields. It affects fees only.
+/// @notice What one validator votes for.
+/// @param witness A value that only a voter who has done the computation knows. A wrong one forfeits the fee, and
+/// nothing else.
 /// @param fault In an appeal, whether the contested result is proven false on its own inputs.
 struct Ballot {
     Result result;
@@ -29,7 +32,8 @@ struct Ballot {
     bool fault;
 }
 
-/// @notice A vote. Each phase begins when the previous one ends; the counts are sums of weights.
+/// @notice One vote on a round's result. Its phases are report, commit and reveal. Each begins when the previous one
+/// ends, and lasts at most `window` seconds. The counts are sums of weights.
 /// @param snapshot The time at which a jury's weights are read; zero for a committee.
 /// @param attempt Zero for the committee; counts the jury's votes since the committee's failure or the appeal.
 /// @param contested The hash of the result under appeal, if any.
@@ -53,6 +57,7 @@ struct Vote {
     bytes32 winner;
 }
 
+/// @notice What one validator has done in one vote.
 /// @param content The commitment; after the reveal, the result's hash, or zero for an abstention.
 struct Voter {
     uint96 weight;
@@ -64,7 +69,9 @@ struct Voter {
 }
 
 /// @title Availability reports and commit-reveal ballots, for committees and juries alike
-/// @notice Holds no funds. `Settlements` opens votes and acts on their outcome.
+/// @notice Runs the votes in which validators agree on a job's result. Voters first report which inputs they hold, then
+/// commit to a hash of their ballots, and only then reveal them, so that nobody can copy another's work. `Settlements`
+/// opens votes and acts on their outcome. This contract holds no funds.
 contract Voting is Controlled {
     /// @dev The voters that revealed one result, and their weight, in all and by witness.
     struct Support {
@@ -73,7 +80,7 @@ contract Voting is Controlled {
         mapping(int64 witness => uint256) witnesses;
     }
 
-    /// @notice A jury has any number of voters, so `backers` lists this many at a time. A committee fits on one page.
+    /// @notice How many voters `backers` lists at a time. A jury can have any number, but a committee fits on one page.
     uint256 public constant PAGE = 64;
     uint256 public constant MAX_REPORT_BYTES = 32_768;
     uint256 public constant MAX_PENALTIES = 64;
@@ -106,6 +113,7 @@ contract Voting is Controlled {
         (stakes, committees, graceSeconds) = (stakes_, committees_, graceSeconds_);
     }
 
+    /// @notice Open a vote of a job's committee, or of the jury of all validators, and return its ID.
     /// @param attempt Zero for the committee; counts from one for the jury.
     /// @param roundOpenedAt Every jury of a round has the weights from before this time, so that nobody can stake for a
     /// dispute that is already known, or lapse a juror in the middle of it.
@@ -132,7 +140,8 @@ contract Voting is Controlled {
         emit VoteOpened(jobId, voteId, round, vote_);
     }
 
-    /// @notice Report which inputs the caller holds and will serve. The chain only orders and timestamps reports.
+    /// @notice In a vote's first phase, report which inputs the caller holds and will serve. The chain only orders and
+    /// timestamps reports.
     function report(uint256 voteId, bytes calldata holdings) external {
         Vote storage vote_ = _votes[voteId];
         Voter storage voter_ = _enter(voteId, vote_.openedAt, vote_.reportEnd);
@@ -145,6 +154,7 @@ contract Voting is Controlled {
         if (end < vote_.reportEnd) _reschedule(voteId, end, end + vote_.window, end + 2 * vote_.window);
     }
 
+    /// @notice In a vote's second phase, commit to a ballot by its hash from `commitmentOf`.
     function commit(uint256 voteId, bytes32 commitment) external {
         Vote storage vote_ = _votes[voteId];
         Voter storage voter_ = _enter(voteId, vote_.reportEnd, vote_.commitEnd);
@@ -156,6 +166,7 @@ contract Voting is Controlled {
         if (end < vote_.commitEnd) _reschedule(voteId, vote_.reportEnd, end, end + vote_.window);
     }
 
+    /// @notice In a vote's third phase, reveal the ballot to which the caller has committed, which counts it.
     function reveal(uint256 voteId, Ballot calldata ballot, bytes32 salt) external {
         Vote storage vote_ = _votes[voteId];
         Voter storage voter_ = _enter(voteId, vote_.commitEnd, vote_.revealEnd);
@@ -170,7 +181,8 @@ contract Voting is Controlled {
         if (end < vote_.revealEnd) _reschedule(voteId, vote_.reportEnd, vote_.commitEnd, end);
     }
 
-    /// @notice The commitment to a ballot. It names the voter, so that a copy cannot be revealed.
+    /// @notice The hash by which a validator commits to a ballot. It names the voter, so that a copied commitment
+    /// cannot be revealed.
     /// @dev Compute it locally: calling this before the reveal would disclose the ballot to the RPC provider.
     function commitmentOf(uint256 voteId, address validator, Ballot calldata ballot, bytes32 salt)
         public
@@ -180,19 +192,22 @@ contract Voting is Controlled {
         return keccak256(abi.encode(block.chainid, address(this), voteId, validator, ballot, salt));
     }
 
+    /// @notice A validator's weight in a vote: its tickets on the committee, or its matured stake in a jury.
     function weightOf(uint256 voteId, address validator) public view returns (uint96) {
         Vote storage vote_ = _votes[voteId];
         if (vote_.snapshot == 0) return committees.weightOf(vote_.jobId, validator);
         return stakes.weightAt(validator, vote_.snapshot);
     }
 
+    /// @notice Whether a vote's last phase has ended.
     function isOver(uint256 voteId) external view returns (bool) {
         return block.timestamp >= _votes[voteId].revealEnd;
     }
 
-    /// @notice One page of the backers of the winning result. The last page is the first that is not full.
-    /// @return accounts In the order of their reveals.
-    /// @return weights For fees: zero if a quorum has another witness.
+    /// @notice One page of the validators that have voted for a vote's winning result. The last page is the first that
+    /// is not full.
+    /// @return accounts The validators, in the order of their reveals.
+    /// @return weights Their weights for the fee: zero for one whose witness a quorum contradicts.
     function backers(uint256 voteId, uint256 page) external view returns (address[] memory accounts, uint256[] memory weights) {
         Support storage support = _support[voteId][_votes[voteId].winner];
         accounts = new address[](Math.min(PAGE, support.backers.length - page * PAGE));
@@ -205,10 +220,12 @@ contract Voting is Controlled {
         }
     }
 
+    /// @notice The schedule and the counts of a vote.
     function vote(uint256 voteId) external view returns (Vote memory) {
         return _votes[voteId];
     }
 
+    /// @notice What a validator has done in a vote.
     function voter(uint256 voteId, address validator) external view returns (Voter memory) {
         return _voters[voteId][validator];
     }

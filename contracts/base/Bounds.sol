@@ -7,6 +7,7 @@ library Bounds {
 
     error OutOfRange(string name, uint256 value, uint256 min, uint256 max);
 
+    /// @notice Revert with OutOfRange, which gives the argument's `name`, unless `value` lies from `min` to `max`.
     function check(string memory name, uint256 value, uint256 min, uint256 max) internal pure {
         if (value < min || value > max) revert OutOfRange(name, value, min, max);
     }

@@ -6,7 +6,8 @@ import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol
 
 /// @title Deposits of a token that the protocol does not control
 library Deposits {
-    /// @notice The token takes a fee on transfers, so the books would promise more than the contract holds.
+    /// @notice The token has delivered another amount than was sent, as with a fee on transfers. The contract's records
+    /// would no longer match its balance.
     error InexactTransfer(uint256 sent, uint256 received);
 
     /// @notice Move exactly `amount` from `payer`, who has approved it, to `holder`.

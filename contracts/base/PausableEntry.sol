@@ -27,12 +27,15 @@ abstract contract PausableEntry is Controlled {
         guardian = guardian_;
     }
 
+    /// @notice Stop new jobs from being opened for `PAUSE_SECONDS`. Only the guardian may do this, once in
+    /// `PAUSE_INTERVAL`.
     function pause() external {
         _pauseUntil(uint40(block.timestamp) + PAUSE_SECONDS);
         if (block.timestamp < nextPauseAt) revert PausedRecently(nextPauseAt);
         nextPauseAt = uint40(block.timestamp) + PAUSE_INTERVAL;
     }
 
+    /// @notice End a pause early. Only the guardian may do this.
     function unpause() external {
         _pauseUntil(uint40(block.timestamp));
     }

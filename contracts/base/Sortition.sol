@@ -4,9 +4,9 @@ pragma solidity 0.8.28;
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 import {Checkpoints} from "@openzeppelin/contracts/utils/structs/Checkpoints.sol";
 
-/// @title Stratified sampling by the weights of any past time
-/// @notice The weights form a Fenwick tree (Fenwick, 1994) whose nodes keep their history, so an update and a ticket
-/// take time logarithmic in the number of candidates. Candidates count from one.
+/// @title Random draws of validators in proportion to their weights at any past time
+/// @notice The weights form a Fenwick tree (Fenwick, 1994) whose nodes keep their history, so an update and the draw of
+/// one ticket take time logarithmic in the number of candidates. Candidates count from one.
 library Sortition {
     using Checkpoints for Checkpoints.Trace160;
 
@@ -17,7 +17,7 @@ library Sortition {
         mapping(uint256 node => Checkpoints.Trace160) sums;
     }
 
-    /// @notice Add a candidate without weight.
+    /// @notice Add a candidate with a weight of zero, and return its number.
     function append(Tree storage tree) internal returns (uint160 candidate) {
         candidate = tree.size.latest() + 1;
         uint160 sum = 0;
@@ -37,11 +37,13 @@ library Sortition {
         _record(tree.total, tree.total.latest() - previous + weight);
     }
 
+    /// @notice The sum of all candidates' weights at `time`.
     function totalAt(Tree storage tree, uint40 time) internal view returns (uint256) {
         return tree.total.upperLookupRecent(time);
     }
 
-    /// @notice Cut the total weight, which is not zero, into `count` equal strata and draw one ticket from each.
+    /// @notice Draw `count` tickets by stratified sampling: cut the total weight at `time`, which must not be zero,
+    /// into `count` equal parts, and draw one ticket from each. A candidate's number of tickets thus varies little.
     /// @return holders The candidate of each ticket, in ascending order.
     function draw(Tree storage tree, uint40 time, uint256 count, bytes32 seed)
         internal

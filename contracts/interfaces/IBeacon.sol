@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-/// @title The source of seeds for sortition
+/// @title A source of random seeds that nobody can foresee, with which committees are drawn
 interface IBeacon {
-    /// @notice Request a seed that nobody can know yet.
+    /// @notice Return the ID of a future seed that nobody can know yet.
     function request() external view returns (uint256 requestId);
 
-    /// @notice The requested seed, or zero while it is unavailable.
+    /// @notice The seed with an ID from `request`, or zero while it is unavailable.
     function seed(uint256 requestId) external view returns (bytes32);
 }
