@@ -370,7 +370,7 @@ class JobAgent:
                 compute, phase(self._schedule(opened))[0], lambda: phase(self._schedule(opened))[1]
             )
         except UnsuitableJobError as error:
-            self._notify(Notice(f"abstaining, which forfeits the fee: {error}"), opened)
+            self._notify(Notice(f"cannot compute a ballot, which forfeits the fee: {error}"), opened)
             return ABSTENTION
 
     async def _ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:

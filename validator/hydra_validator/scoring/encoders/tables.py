@@ -76,7 +76,7 @@ class TableEncoder:
         """Return numbers in spans. One that is constant in the reference has no scale, and is read like a category."""
         varies = self.span > 0
         deviations = np.nan_to_num((numbers - self.center) / np.where(varies, self.span, 1))
-        return np.where(varies, deviations, np.sign(deviations) * 2 * _INDICATOR / LIMIT)
+        return np.asarray(np.where(varies, deviations, np.sign(deviations) * 2 * _INDICATOR / LIMIT))
 
 
 def _cells(view: RowView, items: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:

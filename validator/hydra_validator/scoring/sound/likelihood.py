@@ -68,11 +68,11 @@ class SentenceScorer:
             config = pretrained.parse_config(files["config.json"])
             tensors = safetensors.torch.load(files["model.safetensors"])
             size = sum(each.numel() for each in tensors.values())
-            self.model: Any = pretrained.build_model(transformers.WhisperModel, config, tensors, 2 * size)
+            model: Any = pretrained.build_model(transformers.WhisperModel, config, tensors, 2 * size)
             self.tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
-        self.model.eval().requires_grad_(False)
+        self.model: Any = model.eval().requires_grad_(False)
         # The embeddings are half of the model, and Whisper was published with 16 bits, so this loses nothing.
-        embeddings = self.model.decoder.embed_tokens.half().weight
+        embeddings = model.decoder.embed_tokens.half().weight
         self.rivals: Tensor = embeddings[:_RIVAL_TOKENS].float()
 
         special = {token.content: number for number, token in self.tokenizer.get_added_tokens_decoder().items()}
