@@ -114,6 +114,7 @@ class Certifier:
             return
         is_new_launch = head.restarts != self.head.restarts
         if is_new_launch:
+            # A restart drops all uncertified steps.
             self._checked.clear()
             self._longest_step = 0.0
             self._swarm_seen_at = self._checked_at = now
@@ -209,6 +210,8 @@ class Certifier:
 
     def _choose_target(self, now: float) -> int | None:
         tip = self._signable_tip
+        # Members that have checked different numbers of steps still propose the same certificate if it ends at a
+        # boundary.
         boundary = tip - tip % self._segment_steps
         if tip == self._terms.steps or self.is_closing:
             return tip

@@ -251,6 +251,7 @@ class MoveProposer:
             return  # it is asked again with the next proposal
         if signer_of(self._digest, answer.signature) == wallet:
             self._signatures[wallet] = answer.signature
+        # The names come from a peer, so their number and length are bounded.
         elif len(self._next.also_online) < MAX_NAMED_ONLINE**2:
             self._next.also_online.update(name for name in answer.online if len(name) == len(wallet))
 
@@ -265,6 +266,7 @@ class MoveProposer:
                 missing -= weights[wallet]
         if missing > 0:
             return None
+        # The contract requires ascending addresses, so that no signature can count twice.
         return [self._signatures[wallet] for wallet in sorted(signers, key=str.lower)]
 
     def _weights(self) -> Mapping[str, int]:

@@ -249,6 +249,7 @@ class SeatAllocator:
     def _failed_alone(self) -> set[str]:
         """Return the trainer whose turn alone has just failed, while the job has made no progress since."""
         head = self._view.head
+        # Only the launch before the current one can be that turn, and only while the current one has no certified step.
         if head.launch < 2 or head.step > head.first_step:
             return set()
         turn, following = head.restarts[-2:]

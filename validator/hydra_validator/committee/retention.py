@@ -171,6 +171,7 @@ async def delete_expired(services: Services) -> None:
         now = watch.now
         expiries = {job_id: _expiry(services, job_id) for job_id in _ended(services, pending)}
         expired = {job_id for job_id, time in expiries.items() if time < now}
+        # A job that is still retained becomes due when it expires. An expired one is deleted now, and retried in a day.
         for job_id, time in expiries.items():
             pending.postpone(job_id, now + DAY_SECONDS if job_id in expired else time + 1)
         try:

@@ -16,15 +16,18 @@ from hydra_validator.scoring.linalg import multiply
 from hydra_validator.scoring.neighbors import nearest, typical_distance
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
+# Each measure is an integer in which the distance from the reference's median to its 90th percentile is this large.
 _UNIT = 1000  # of a measure: the distance from the reference's median to its 90th percentile
 _DISTANCE_STEPS = 16  # per step of a feature
 _NEIGHBORS = 10
 _FOLDS, _TREES = 2, 100
 _FOREST_STEPS = 1_000_000  # hides the last bits of a sum; the seed keeps anybody from aiming at a boundary
 
+# The limits of a topic. An "absent group" is an honest population that the reference lacks.
 _UNFAMILIAR_PERCENTILE = 90
 _REMOTE = 0.58  # of the way from the edge of the reference to an unrelated item
 _CLASS_REACH = 1.12  # of the typical distance within a class
+# The shares of the unfamiliar items that are remote: in an absent group, and in an off-topic submission.
 _REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC = 0.5, 0.8
 _MARGIN = 1.05  # beyond the reference's own outliers
 _KNOWN_CLASS = 10  # reference items
@@ -55,11 +58,14 @@ class AnomalyDetector:
         folds = np.arange(len(features)) % _FOLDS
         isolation = np.zeros(len(features), np.int64)
         for fold, forest in enumerate(self.forests):
+            # A forest finds the rows that it was fitted on less isolated than new ones, so each is scored by another
+            # forest.
             forest.fit(features[folds != fold].astype(np.float32))
             isolation[folds == fold] = _isolation(forest, features[folds == fold])
         in_core = np.argsort(np.argsort(isolation, kind="stable")) < len(features) * 9 // 10
         self.core = features[in_core]
         to_core = nearest(features, self.core, _NEIGHBORS + 1)
+        # An item of the core is its own nearest neighbor there, which must not count.
         to_core = np.where(in_core[:, None], to_core[:, 1:], to_core[:, :-1])
         to_nearest = nearest(features, features, 1, leave_one_out=True)
         self.usual: Integers = np.stack([_total(to_nearest), _total(to_core), isolation])

@@ -22,13 +22,17 @@ from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
 _BLURRED, _STATIC = 0.45, 0.75  # photos have a sharpness of 1 to 2, and a grain below 0.5
 _STEADY, _DULL = 0.5, 1.5  # a spoken word has an articulation of about 10, and noise one of about 0
+# The shares of the clips that are dull: of honest speech, and of noise.
 _DULL_SPEECH, _DULL_NOISE = 0.15, 0.9  # the first is in addition to the reference's own rate
 _REVERSIBLE = {range(2, 4): 0.3, range(4, 7): 0.15, range(7, FLUENCY_TOKENS + 1): 0.05}
 """By their number of words, how often honest texts are assumed to read better backward, until the reference tells."""
+# The assumed rates count as much as this many reference texts.
 _PRIOR_TEXTS = 30
 _DIALECT_RATE = 0.2  # how often a text may read better backward if the model lacks many words of its submission
 _GAINS = [0, 3]  # the places in a texture of what the language model and the pairs of words find
+# A reply is compared with this many other replies of its submission.
 _OTHER_REPLIES = 4
+# A table's numbers are cut into this many quantiles, so that pairs of them can be counted like categories.
 _LEVELS = 5
 _OTHER_PAIRS = 0.2  # the further share of conflicting rows in a rare class, which may be defined by unusual pairs
 _MAX_PIXELS = 256
@@ -117,6 +121,7 @@ def reject_unrelated_replies(reference: Rows, rows: Rows, unreadable: Sequence[s
     rejected = distance < np.where(readable, percentile(usual_distance, 5) / 4, min(1, percentile(usual_distance, 5)))
     if len(rows) <= _OTHER_REPLIES:  # each reply would be compared with itself
         return np.asarray(rejected)
+    # An unrelated reply is the nearest of all the compared ones only by chance.
     junk_rate = _OTHER_REPLIES / (_OTHER_REPLIES + 1)
     rejected[readable] |= select_junk(excess[readable], excess[readable] >= 0, rate(usual_excess >= 0), junk_rate)
     return np.asarray(rejected)

@@ -29,13 +29,16 @@ from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
 _MAX_KNOWN = 2048  # reference items; fitting takes cubic time
 _AT_ONCE = 256  # items that vouch for each other, which bounds their weight against the reference
+# The Gaussian process's noise variances. A submitted label is trusted less than one of the reference.
 _REFERENCE_NOISE, _SUBMISSION_NOISE = 0.3, 1.0
+# The percentiles of its confidence on the reference above which the classifier is sure, and below which it is unsure.
 _SURE_PERCENTILE, _UNSURE_PERCENTILE = 40, 15
 _CAUGHT, _CONSISTENT = 1 / 12, 0.8  # shares of a submission: of rejected labels, and of those that it supports itself
 _IMPLAUSIBLE = 0.03  # the largest share of honest labels that may be unsupported, for that to cost pay
 _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in items
 _MISHEARD_ALONE, _MISHEARD_TOGETHER = 0.35, 0.1
 """The further share of a new voice's transcripts that may be unsupported, without and with its other takes."""
+# A transcript needs this many recordings in a submission for them to support each other.
 _VOUCHING_TAKES = 3
 _ABSURD_WIDTHS = 100  # of the reference's range; prices and incomes have long tails
 
@@ -114,6 +117,7 @@ class LabelChecker:
             scores = multiply(weights, self.known.labels[:, None] == classes)
             alone.append(LabelAssessment.of(scores, one_hot))
 
+            # Condition on the reference first. Only a matrix of the submission's size must then be inverted.
             covariance = _kernel(part.features, part.features, self.width) - multiply(weights, similarity.T)
             precision = invert(covariance + _SUBMISSION_NOISE * np.eye(len(part)))
             together.append(LabelAssessment.of(one_hot - _left_out_errors(precision, one_hot - scores), one_hot))

@@ -24,6 +24,7 @@ SIDE = 48
 _COARSE, _MEDIUM, _FINE = 8, 10, 24  # samples along each side of a patch
 _CENTER = np.array([[0.5, 0.0, 0.0], [0.0, 0.5, 0.0]])
 """A view maps a patch to a photo, both with a side of 1 and the origin in the middle. This one is the central half."""
+# The coarse search tries every combination of these sizes, offsets and rotations of a patch.
 _SIZES = (0.42, 0.5, 0.6, 0.72)
 _OFFSETS = (-0.14, -0.07, 0.0, 0.07, 0.14)
 _ROTATIONS = ((1.0, 0.0), (0.966, 0.259), (0.866, 0.5), (0.707, 0.707), (0.5, 0.866), (0.259, 0.966))
@@ -45,6 +46,8 @@ _SYMMETRIES = np.array(
 )
 """The quarter turns and reflections of a patch."""
 _SKETCH_NORM = 500  # products of two sketches stay exact in float32
+# How many earlier photos each of two searches proposes, how many views of each are refined, and how many photos are
+# then compared in detail.
 _CANDIDATES, _STARTS, _FINALISTS = 4, 2, 3
 _MAX_MOVES = 24
 
@@ -99,6 +102,7 @@ def mismatch(photo: Photo, earlier: Sequence[Photo]) -> float:
     matches.sort(key=lambda match: -match.correlation)
 
     residuals = [1 - _correlate_detail(match.photo, match.source, match.view) for match in matches[:_FINALISTS]]
+    # The third is the yardstick, because the second may be another copy of the same source.
     best, _, third = sorted([*residuals, 1.0, 1.0])[:3]
     return best / third
 

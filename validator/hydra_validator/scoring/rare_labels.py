@@ -17,6 +17,7 @@ from hydra_validator.scoring.linalg import sum_rows
 from hydra_validator.scoring.rows import Features, Mask, Rows, Values
 
 _AT_ONCE = 256  # items of a submission that vouch for each other
+# The fewest items that allow a test: of one class, to compare it with, and of the reference's rare examples.
 _LEAST_MEMBERS, _LEAST_OTHERS, _LEAST_EXAMPLES = 3, 14, 6
 _INFORMATIVE, _CHANCE = 0.68, 0.4  # a mean rank, and how far below it chance may put a single item
 _DISTINCT = 0.85  # a rank

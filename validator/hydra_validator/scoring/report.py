@@ -250,6 +250,7 @@ def _check_entry(entry: _Entry, reasons: int) -> None:
     if entry.invitation is None and (entry.extra or max(entry.buckets, default=0) > ORDINARY):
         raise InvalidScoresError(f"submission {entry.id} has a bonus, but was not invited")
     for bucket, reason in zip(entry.buckets, entry.reasons, strict=True):
+        # An item has a score exactly if it has no reason for rejection.
         if bucket > BUCKETS or reason >= reasons or (bucket > 0) == (reason > UNCHECKED):
             raise InvalidScoresError(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
 

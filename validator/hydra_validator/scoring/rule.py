@@ -83,6 +83,7 @@ def retained_share(accepted: int, rejected: int) -> float:
     Some junk passes with every few items that are rejected, and this charge makes sending it unprofitable. The charge
     is convex, so a few mistakes cost little, and a half-wrong submission keeps nothing.
     """
+    # The odds grow faster than the rejected share, so a submission cannot profit from sending ever more junk.
     odds = rejected / max(1, accepted)
     return max(0.0, 1 - odds / 2 - odds * odds)
 

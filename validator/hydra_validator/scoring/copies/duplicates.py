@@ -29,12 +29,14 @@ from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
 _TO_SOURCE, _TO_AVERAGE = 0, 1  # the places of the first two measures
 _UNUSED = -1.0  # a limit that no novelty is below
+# How many of the nearest indexed items are examined as possible sources of a copy.
 _NEIGHBORS, _PHOTO_NEIGHBORS = 24, 256
 _CLIP_NEIGHBORS = 24  # in appearance, and as many in meaning
 _CLIP_LIMITS = (0.33, 0.4, 0.5)
 """The mismatch of an obvious copy, and at each of `_LEVELS`. Copies stay below 0.3, and two takes above 0.5."""
 _BYSTANDER = 7  # the place of a neighbor that is no source
 _AVERAGED, _SPLICED = 8, 2  # the most sources of one item
+# How many reference items are compared with the others to learn the limits. Photos are slow to compare.
 _CALIBRATION_ITEMS, _CALIBRATION_PHOTOS = 1024, 256
 _REACH = 1.25  # of a limit, beyond which an item is no copy in any submission
 _TRANSLATED, _TRANSLATED_RATE = 0.6, 0.8  # a limit on novelty in meaning, and the share of translations below it
@@ -107,6 +109,7 @@ class DuplicateIndex:
         count = _CALIBRATION_PHOTOS if are_photos else _CALIBRATION_ITEMS
         usual = []
         for place, distances in enumerate(_distances(reference.take(slice(count)), reference)):
+            # An item must not find itself as its source.
             distances[:, place] = FAR
             usual.append(_novelty(store, reference, place, distances, len(reference)))
         obvious, limits = [], []

@@ -23,6 +23,7 @@ from hydra_validator.scoring.sound.spectrogram import DECIBEL, HOP, WINDOW, powe
 
 _VOICE = slice(4, 92)  # the bins from 160 Hz to 3.7 kHz, above mains hum and the rumble of a hand
 _CLICK, _MARGIN = 8, 20  # frames: the longest sound that is ignored, and what is kept on either side of the speech
+# A frame is speech if it is this far above the room's noise, within the two bounds that follow.
 _ABOVE_ROOM = 6 * DECIBEL
 _ALWAYS_SPEECH, _NEVER_SPEECH = 10 * DECIBEL, 22 * DECIBEL  # below the loudest frame
 _ARTICULATED, _RANGE = 35 * DECIBEL, 50 * DECIBEL  # below the loudest frame, and below the loudest band

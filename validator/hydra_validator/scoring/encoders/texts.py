@@ -24,8 +24,11 @@ if TYPE_CHECKING:
 
 _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach their limit
+# The language model reads only this many words of a text. The secret seed chooses them, so no text can hide word salad
+# behind a fluent beginning.
 _READ_WORDS = 12
 _PUNCTUATION = re.compile(r"""[.,;:!?'"()\u2018\u2019\u201c\u201d]""")
+# Pairs of words are counted in this many reference texts, and in this many words of each.
 _COUNTED_TEXTS, _COUNTED_WORDS = 2048, 100
 _SYMBOLS, _LETTERS = re.compile(r"[\W_]+"), re.compile(r"[^\W\d_]+")
 _UNSPACED_LETTERS = re.compile(r"([\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff]+)")  # Thai, Lao, Myanmar and Khmer
