@@ -36,7 +36,8 @@ def _course(trainer: str, validator: str) -> Iterator[tuple[type[ContractEvent],
     yield events.JobUpdated, {"state": State.ACTIVE, "kind": Kind.TRAINING, "started_at": 1}
     yield events.TrainerJoined, {"trainer": trainer}
     yield from ((events.Allocated, stake) for stake in stakes)
-    yield from ((kind, {}) for kind in (events.Seated, events.Restarted, *[events.Certified] * CERTIFICATES))
+    yield from ((kind, {}) for kind in (events.Seated, events.Restarted))
+    yield from ((events.Certified, {}) for _ in range(CERTIFICATES))
     yield from ((kind, {}) for kind in (events.RoundOpened, events.VoteOpened))
     for kind in (events.Reported, events.BallotCommitted, events.BallotRevealed):
         yield kind, {"validator": validator}
