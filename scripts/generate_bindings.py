@@ -95,7 +95,7 @@ def render_all() -> dict[Path, str]:
     events = [event for contract, used in EVENTS.items() for event in _select(contract, "event", used)]
     classes = "".join(render_contract(contract, used) for contract, used in functions.items())
     return {
-        CONTRACTS_FILE: _module("Solidity functions.", classes, _LINT),
+        CONTRACTS_FILE: _module("Typed methods that call the contracts.", classes, _LINT),
         BINDINGS / "events.py": render_events(events),
         BINDINGS / "structs.py": render_structs(itertools.chain(events, *functions.values())),
     }
@@ -113,7 +113,7 @@ def render_structs(entries: Iterable[Entry]) -> str:
     structs = {type_name(struct): struct for param in params for struct in _structs_in(param)}
     # `_structs_in` yields a struct after those that it contains, so no annotation is a forward reference.
     classes = [_dataclass(name, struct["components"]) for name, struct in structs.items()]
-    return _module("Solidity structs.", "\n\n".join(classes).replace("structs.", ""))
+    return _module("The contracts' structs as dataclasses.", "\n\n".join(classes).replace("structs.", ""))
 
 
 def render_events(events: Iterable[Entry]) -> str:
@@ -126,7 +126,7 @@ def render_events(events: Iterable[Entry]) -> str:
             raise ValueError(f"{event['name']} would hide {hidden} of ContractEvent: rename it in artifacts.field_name")
         base = "ContractEvent" if len(own) == len(event["inputs"]) else "JobEvent"
         classes.append(f"class {event['name']}({base}, frozen=True):\n{_fields(own)}")
-    return _module("Solidity events.", "\n\n".join(classes))
+    return _module("The contracts' events as classes.", "\n\n".join(classes))
 
 
 def _dataclass(name: str, params: Iterable[Param]) -> str:

@@ -1,4 +1,4 @@
-"""Parsing of user-supplied account addresses."""
+"""Parse the Ethereum account addresses that users type."""
 
 from eth_utils.address import is_checksum_address, is_hex_address, to_checksum_address
 
@@ -8,7 +8,11 @@ ZERO_ADDRESS = "0x" + "0" * 40
 
 
 def parse_address(text: str) -> str:
-    """Return the checksummed address. Mixed-case input must satisfy EIP-55. Raises `HydraError`."""
+    """Validate an Ethereum address that a user typed, and return it with the capitals of its EIP-55 checksum.
+
+    Raises:
+        HydraError: The text is not 40 hex digits, or has mixed case and a wrong checksum.
+    """
     digits = text.removeprefix("0x")
     if not is_hex_address(text) or (digits not in (digits.lower(), digits.upper()) and not is_checksum_address(text)):
         raise HydraError(f"{text[:80]!r} is not a valid address", expected="0x and 40 hex digits with a valid checksum")

@@ -1,6 +1,6 @@
-"""Parsing and formatting of amounts.
+"""Parse and format amounts of tokens and of the chain's native coin.
 
-An amount is always an `int` of its currency's smallest unit, which the code calls wei whatever the token: 1 HYDRA is
+An amount is always an `int` of its currency's smallest unit, which the code calls *wei* whatever the token: 1 HYDRA is
 10^18 wei, and 1 USDC is 10^6. Only a `Currency` converts between wei and what people read and type.
 """
 
@@ -24,16 +24,18 @@ _AMOUNT = re.compile(rf"([0-9]{{1,78}})(?:\.([0-9]{{1,78}}))?\s*({SYMBOL.pattern
 
 
 class InvalidAmountError(HydraError):
-    """The string is not an amount of the expected currency."""
+    """A text that a user gave as an amount of money is malformed, or names another currency."""
 
 
 @dataclass(frozen=True, slots=True)
 class Currency:
-    """How the amounts of one token are written. A deployment's is `ChainClient.currency`.
+    """A token's symbol and decimals, which convert between integer amounts and text such as "1.5 USDC".
+
+    The currency in which a network pays is `ChainClient.currency`.
 
     Attributes:
         symbol: The name that follows a number, such as "USDC".
-        decimals: One token is 10 to this power wei.
+        decimals: One token is 10 to this power of the smallest unit, wei.
     """
 
     symbol: str
@@ -41,7 +43,7 @@ class Currency:
 
     @property
     def unit(self) -> int:
-        """The wei in one token."""
+        """The number of smallest units (wei) in one whole token, such as 10^18."""
         return int(10**self.decimals)
 
     def parse(self, text: str) -> int:
@@ -61,6 +63,7 @@ class Currency:
         is_wei = symbol.lower() == "wei" and self.decimals == ETHER.decimals
         decimals = 0 if is_wei else self.decimals
         is_this_currency = is_wei or symbol.lower() in ("", self.symbol.lower())
+        # The digits are joined as text. A float has 53 bits, and would round amounts with 18 decimals.
         wei = int(whole + fraction.ljust(decimals, "0"))
         if not is_this_currency or len(fraction) > decimals or wei > MAX_AMOUNT:
             raise InvalidAmountError(
@@ -70,11 +73,11 @@ class Currency:
         return wei
 
     def at_least(self, tokens: str) -> int:
-        """Convert a built-in default such as "0.001" to wei, rounding up if the token has too few decimals."""
+        """Convert a decimal number of tokens, such as "0.001", to wei. Round up if the token has too few decimals."""
         return math.ceil(Fraction(tokens) * self.unit)
 
     def format(self, wei: int, rounding: Rounding = "down") -> str:
-        """Write a signed amount for people, as in "494.33 USDC". `parse` reads it unless it is negative.
+        """Format an amount for people, as in "494.33 USDC". `parse` reads the result back unless it is negative.
 
         Args:
             wei: The amount. At least two decimals and four significant digits are kept, so only zero is shown as zero.
@@ -102,7 +105,11 @@ BASE_UNITS = Currency("base units", 0)
 
 
 def split_amount(text: str) -> tuple[str, str, str]:
-    """Return an amount's whole digits, decimal digits and symbol, in any currency. Raises InvalidAmountError."""
+    """Split an amount such as "1.5 USDC" into its whole digits, decimal digits and symbol, whatever the currency.
+
+    Raises:
+        InvalidAmountError: The text is not a number with an optional symbol.
+    """
     match = _AMOUNT.fullmatch(text.strip())
     if match is None:
         raise InvalidAmountError(
@@ -112,7 +119,7 @@ def split_amount(text: str) -> tuple[str, str, str]:
 
 
 def parse_max_fee(text: str) -> int:
-    """Parse a transaction's fee cap, such as "0.05 ETH", to wei. Raises `InvalidAmountError`."""
+    """Parse the most that one transaction may cost in gas, such as "0.05 ETH", to wei. Raises `InvalidAmountError`."""
     # The unit is required, since "30" is more likely meant as a gas price in gwei.
     if text.strip().upper().endswith(ETHER.symbol):
         with contextlib.suppress(InvalidAmountError):
@@ -123,5 +130,5 @@ def parse_max_fee(text: str) -> int:
 
 
 def format_coin(wei: int, rounding: Rounding = "down") -> str:
-    """Format an amount of the native coin, as in "0.98 ETH"."""
+    """Format an amount of the chain's native coin, which pays for gas, as in "0.98 ETH"."""
     return ETHER.format(wei, rounding)

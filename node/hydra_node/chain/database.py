@@ -1,4 +1,4 @@
-"""SQLite files that several threads and processes share."""
+"""Helpers for the SQLite files that several threads and processes share, such as the outbox and the event store."""
 
 import sqlite3
 import time
@@ -11,7 +11,10 @@ _RETRY_SECONDS = 0.01
 
 
 def open_database(path: Path | None, schema: str) -> sqlite3.Connection:
-    """Open a file, or a database in memory, and run the script that creates its tables."""
+    """Open a SQLite file for use by several threads and processes, and run the SQL script `schema` on it.
+
+    The connection is in autocommit mode, with write-ahead logging. If `path` is None, the database is in memory.
+    """
     db = sqlite3.connect(path or ":memory:", timeout=_BUSY_SECONDS, isolation_level=None, check_same_thread=False)
     try:
         db.execute("PRAGMA fullfsync = ON")  # on macOS, a plain fsync leaves the data in the drive's cache
@@ -32,7 +35,10 @@ def is_corruption(error: Exception) -> bool:
 
 
 def enable_wal(db: sqlite3.Connection) -> None:
-    """Switch to write-ahead logging, retrying for the busy timeout, which SQLite does not apply to this statement."""
+    """Switch a SQLite database to write-ahead logging, retrying while another process has it locked.
+
+    SQLite does not apply its busy timeout to this statement, so processes that open a new file at once would fail.
+    """
     deadline = time.monotonic() + db.execute("PRAGMA busy_timeout").fetchone()[0] / 1000
     while True:
         try:
@@ -47,7 +53,9 @@ def enable_wal(db: sqlite3.Connection) -> None:
 
 @contextmanager
 def transaction(db: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
-    """Run the block in one write transaction. `db` must have `isolation_level=None`."""
+    """Run the block in one SQLite write transaction, which an exception rolls back. `db` must be in autocommit mode."""
+    # A plain BEGIN takes the write lock only at the first write, and can then fail at once if another process has
+    # written meanwhile.
     db.execute("BEGIN IMMEDIATE")
     with db:
         yield db

@@ -1,4 +1,4 @@
-"""The deployment file: the contract addresses on one chain, as JSON."""
+"""The deployment file: a JSON file with the addresses of Hydra's contracts on one chain."""
 
 import contextlib
 import hashlib
@@ -21,11 +21,15 @@ MAX_FILE = 64 * 1024
 
 
 class InvalidDeploymentError(HydraError):
-    """The deployment file is missing, corrupt or does not match the chain."""
+    """The file with a network's contract addresses is missing or corrupt, or its contracts fail verification."""
 
 
 def chain_name(rpc: Rpc) -> str:
-    """Return a name of the chain for use in file names. It changes when a devnet is reset."""
+    """Return a name that identifies the connected chain in file names, so that each chain has its own local state.
+
+    It is the chain ID on a public chain. On other chains it includes the genesis hash, so it changes when a devnet is
+    reset.
+    """
     if rpc.chain_id not in LOCAL_CHAINS and rpc.host_key is None:
         return str(rpc.chain_id)  # its nodes may have pruned the genesis block
     # A host can copy another chain's ID and genesis block, and would then write into that chain's event store.
@@ -43,7 +47,12 @@ def _checksummed(field: str, address: str) -> str:
 
 
 class Origin(Document, frozen=True, kw_only=True):
-    """How the contracts were created, from which `contracts.plan` derives their addresses."""
+    """How a network's contracts were created. Anybody can derive their addresses from this, and so verify their code.
+
+    Attributes:
+        factory: The address of the contract that created the others.
+        parameters: The value of every parameter in `plan.json`.
+    """
 
     factory: str
     parameters: Annotated[dict[str, int | str], Meta(max_length=64)]
@@ -59,9 +68,16 @@ class _Stamp(msgspec.Struct):
 
 
 class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
-    """The contract addresses on one chain. `block` is the first deployment block, where event scans start.
+    """The addresses of Hydra's contracts on one chain, as stored in a network's deployment file.
 
-    `release` is the version of Hydra that created the contracts. Later releases may only add fields with defaults.
+    Later releases may only add fields with defaults.
+
+    Attributes:
+        chain_id: The ID of the chain.
+        block: The block in which the deployment began, where scans for events start.
+        addresses: The checksummed address of each contract, by name.
+        origin: How the contracts were created, or None if the file does not say.
+        release: The version of Hydra that created the contracts.
     """
 
     chain_id: Annotated[int, Meta(ge=1)]
@@ -76,7 +92,12 @@ class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Read a deployment file. Raises `InvalidDeploymentError`, `OtherReleaseError`."""
+        """Read the addresses of a network's contracts from a JSON deployment file.
+
+        Raises:
+            InvalidDeploymentError: The file is unreadable or corrupt.
+            OtherReleaseError: An incompatible release of Hydra wrote the file.
+        """
         try:
             with path.open("rb") as file:
                 raw = file.read(MAX_FILE)
@@ -96,12 +117,12 @@ class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
             raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({error})") from None
 
     def save(self, path: Path) -> None:
-        """Write the file atomically."""
+        """Write the contracts' addresses to the JSON deployment file `path`, atomically."""
         private_directory(path.parent)
         write_private(path, msgspec.json.format(self.to_json()) + b"\n")
 
     def address(self, name: str) -> str:
-        """Return a contract's address. Raises `InvalidDeploymentError` if it is not in the deployment."""
+        """Return the address of the contract with this `name`. Raises `InvalidDeploymentError` if there is none."""
         if name not in self.addresses:
             raise InvalidDeploymentError(
                 f"the deployment has no contract {name!r}", expected=", ".join(sorted(self.addresses))
@@ -110,23 +131,31 @@ class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def fingerprint(self) -> str:
-        """Hex digits that distinguish deployments on the same chain, too many for a link's author to match."""
+        """A hash of the deployment, as 20 hex digits, that tells it from others on the same chain in file names.
+
+        It is long enough that the author of a malicious link cannot make another deployment match it.
+        """
         return hashlib.sha256(self.replace(release="").to_json()).hexdigest()[:20]
 
     @property
     def is_older(self) -> bool:
-        """Whether it names an earlier release than this one."""
+        """Whether an earlier release of Hydra created these contracts, so that this release can only withdraw funds."""
         return releases.is_older(self.release)
 
     def mismatch(self) -> releases.OtherReleaseError:
-        """Return the error for contracts that this release's code did not create."""
+        """Return, without raising it, the error that tells a user that the network runs another release of Hydra."""
         error = releases.mismatch_error("this network", self.release)
         if self.is_older:
             error.remedy += "; balance, claim, unstake and leave still work"
         return error
 
     def check(self, rpc: Rpc) -> None:
-        """Verify the chain ID and that every address has code. Raises `WrongChainError`, `InvalidDeploymentError`."""
+        """Check that the endpoint serves this deployment's chain, and that there is a contract at each address.
+
+        Raises:
+            WrongChainError: The endpoint serves another chain.
+            InvalidDeploymentError: An address has no code.
+        """
         rpc.check_chain(self.chain_id)
         for name, address in self.addresses.items():
             if rpc.request("eth_getCode", address, "latest") == "0x":

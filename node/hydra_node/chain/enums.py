@@ -1,25 +1,29 @@
-"""The enumerations of the contracts, in the order of their Solidity declarations."""
+"""The enums of the Solidity contracts. Their names and the order of their members must match the Solidity sources."""
 
 from collections.abc import Mapping
 from enum import IntEnum
 
 
 class Role(IntEnum):
-    """The role that a stake backs."""
+    """The role for which an account stakes tokens. An account has a separate stake for each role."""
 
     VALIDATOR = 0
     TRAINER = 1
 
 
 class Kind(IntEnum):
-    """The type of a job."""
+    """Whether a job on chain is a campaign, which pays for data, or a training job, which pays for computation."""
 
     CAMPAIGN = 0
     TRAINING = 1
 
 
 class State(IntEnum):
-    """The lifecycle state of a job."""
+    """The state of a job or campaign in the escrow contract.
+
+    It is `FORMING` until validators accept it, and then `ACTIVE`. It ends as `SETTLED` with a result, or else as
+    `REFUNDED`. `NONE` means that there is no such job.
+    """
 
     NONE = 0
     FORMING = 1
@@ -29,7 +33,11 @@ class State(IntEnum):
 
 
 class SubmissionState(IntEnum):
-    """The lifecycle state of a submission."""
+    """The state of a contributor's submission of data on chain.
+
+    It is `COMMITTED` once its hash is on chain, and `REVEALED` once its CID is. Its contributor can withdraw it
+    (`REVOKED`), and it is `EXPIRED` if it was not revealed in time.
+    """
 
     NONE = 0
     COMMITTED = 1
@@ -39,7 +47,7 @@ class SubmissionState(IntEnum):
 
 
 class Stage(IntEnum):
-    """The progress of a job's latest round."""
+    """How far the validators' current vote on a job's pay has come: not begun, being voted on, or open to appeal."""
 
     IDLE = 0
     VOTING = 1
@@ -47,7 +55,7 @@ class Stage(IntEnum):
 
 
 class Review(IntEnum):
-    """The jury's answer to an appeal."""
+    """The decision of the jury, which consists of all validators, on an appeal against a job's result."""
 
     NONE = 0
     UNDECIDED = 1

@@ -1,4 +1,4 @@
-"""Confirmation depths, and how often a pending transaction is looked for, by chain ID."""
+"""What Hydra knows about a chain from its ID: whether it is local, and when one of its blocks is final."""
 
 HOSTED_CHAIN = 0x68796472
 """The chain ID of every hosted network: "hydr" in ASCII. Accounts differ between hosts, so nothing can be replayed."""
@@ -11,10 +11,16 @@ _PUBLIC_SLOWDOWN = 3
 
 
 def finality_depth(chain_id: int) -> int:
-    """Return the number of confirmations after which a block is final; zero on development chains."""
+    """Return how many further blocks make a block of this chain final, that is, safe from reorganizations.
+
+    It is zero on development chains and hosted networks, which have a single block producer.
+    """
     return 0 if chain_id in LOCAL_CHAINS else DEPTHS.get(chain_id, DEFAULT_DEPTH)
 
 
 def poll_seconds(chain_id: int, on_devnet: float) -> float:
-    """Return the pause between polls. It is longer on a public chain, whose endpoints count requests."""
+    """Return the seconds between checks for a pending transaction: `on_devnet`, or three times that on a public chain.
+
+    The endpoints of public chains count requests.
+    """
     return on_devnet if chain_id in LOCAL_CHAINS else _PUBLIC_SLOWDOWN * on_devnet

@@ -1,8 +1,9 @@
-"""The part of the contracts' ABI that no later release may change, so that it can always get a user's funds out.
+"""The contract functions and events that no later release may change, so that it can always get a user's funds out.
 
-On a network of an older release, `balance`, `claim`, `unstake` and `leave` work, and use nothing else. None of these
-functions approves or transfers a token, so it is safe to call them on contracts whose code cannot be verified.
-tests/unit/chain/test_frozen_abi.py records their signatures, and the formats that a claim needs from older peers.
+On a network of an older release, the commands `balance`, `claim`, `unstake` and `leave` work, and use nothing else.
+None of these functions approves or transfers a token, so it is safe to call them on contracts whose code cannot be
+verified. tests/unit/chain/test_frozen_abi.py records their signatures, and the formats that a claim needs from older
+peers.
 """
 
 FUNCTIONS = frozenset(

@@ -1,12 +1,10 @@
-"""Imports eth-account without two side effects. Import this module before `eth_account` or `web3`.
+"""Import eth-account without two harmful side effects. Import this module before `eth_account` or `web3`.
 
-Both come from py_ecc, which eth-account imports through eth-keyfile for BLS keystores that Hydra never reads:
+Both effects come from py_ecc, which eth-account imports through eth-keyfile for BLS keystores that Hydra never reads:
 
 - It computes pairing tables, which would add about a second to the start of every process.
 - It raises the recursion limit to 100,000. On Python 3.11, a peer's deeply nested message would then overflow the C
   stack and kill the process, instead of raising RecursionError.
-
-See docs/decisions/0159-web3-8-and-the-default-devnet.md.
 """
 
 import contextlib

@@ -1,8 +1,10 @@
-"""Rewards: the Merkle tree whose root the validators put on chain, and the claims that it proves.
+"""The Merkle tree of a job's rewards, whose root the validators put on chain, and the claims that it proves.
+
+A job may pay thousands of accounts, so the chain stores only the root. Whoever publishes a root also stores the leaves
+on IPFS, so that anyone can rebuild the tree and claim.
 
 The tree is OpenZeppelin's `StandardMerkleTree`. Leaves are hashed twice, so that no inner node can be presented as a
-leaf; pairs are sorted before they are hashed, so that a proof needs no directions. The publisher of a root also stores
-the leaves, so that anyone can rebuild the tree and claim.
+leaf. Pairs are sorted before they are hashed, so that a proof needs no directions.
 """
 
 from __future__ import annotations
@@ -29,12 +31,18 @@ _ACCOUNT = r"\A0x[0-9a-fA-F]{40}\Z"
 
 
 class InvalidRewardsError(RefusedInputError):
-    """The rewards are malformed or do not match the root."""
+    """A list of a job's rewards is malformed, or does not match the Merkle root on chain."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reward:
-    """The cumulative reward of `account` (lowercase hex) in wei, with the root of its evidence."""
+    """What one account has earned in a job so far, which is one leaf of the job's Merkle tree of rewards.
+
+    Attributes:
+        account: The account's address, in lowercase.
+        cumulative: The wei earned over all of the job's results.
+        evidence: A 32-byte hash of the work behind the amount.
+    """
 
     account: str
     cumulative: int
@@ -53,10 +61,12 @@ class _Published(msgspec.Struct):
 
 
 def leaf(job_id: int, account: str, cumulative: int, evidence: bytes) -> bytes:
-    """Return keccak256(keccak256(abi.encode(jobId, account, cumulative, evidence))).
+    """Return the hash of one account's reward in a job's Merkle tree, as the escrow contract computes it.
 
-    `account` is a hex address, `cumulative` is wei over all rounds of the job, and `evidence` is the 32-byte root of
-    the data behind the amount. Raises `InvalidRewardsError` if a value does not fit its Solidity type.
+    That is keccak256(keccak256(abi.encode(jobId, account, cumulative, evidence))). See `Reward` for the arguments.
+
+    Raises:
+        InvalidRewardsError: A value does not fit its Solidity type.
     """
     # Not the ABI library, which takes ten times as long as the hashes, for each of thousands of leaves.
     is_in_range = 0 <= job_id < 2**256 and 0 <= cumulative < 2**256
@@ -67,14 +77,14 @@ def leaf(job_id: int, account: str, cumulative: int, evidence: bytes) -> bytes:
 
 
 def hash_pair(a: bytes, b: bytes) -> bytes:
-    """Return the commutative hash of two nodes."""
+    """Return the parent of two nodes of a Merkle tree: the keccak256 of both, sorted so that order is irrelevant."""
     return keccak(a + b if a < b else b + a)
 
 
 class MerkleTree:
-    """A tree over leaf hashes; `proof(i)` is for the i-th leaf in the order given to the constructor.
+    """A Merkle tree over one or more 32-byte leaf hashes, laid out like OpenZeppelin's `StandardMerkleTree`.
 
-    The nodes lie in one array: the root first, the children of node i at 2i + 1 and 2i + 2, the leaves last in
+    The nodes lie in one array: the root first, the children of node i at 2i + 1 and 2i + 2, and the leaves last, in
     descending order of their hashes.
     """
 
@@ -97,7 +107,7 @@ class MerkleTree:
         return self._nodes[0]
 
     def proof(self, index: int) -> list[bytes]:
-        """Return the siblings from leaf `index` up to the root."""
+        """Return the Merkle proof of the leaf that had this `index` in the constructor: its siblings up to the root."""
         node = self._positions[index]
         siblings = []
         while node:
@@ -107,12 +117,17 @@ class MerkleTree:
 
 
 class RewardTree:
-    """A Merkle tree with one leaf per account, sorted by account. Zero rewards are omitted."""
+    """The Merkle tree of all rewards of one job, which yields the root for the chain and each account's proof to claim.
+
+    It has one leaf for each account, sorted by account. Rewards of zero are left out.
+    """
 
     def __init__(self, job_id: int, rewards: Iterable[Reward]) -> None:
         self.job_id = job_id
         self.rewards = tuple(sorted((r for r in rewards if r.cumulative), key=lambda r: r.account))
         self._indices = {reward.account: index for index, reward in enumerate(self.rewards)}
+        # The contract remembers one claimed amount for each account, so a second leaf would count in the total but
+        # never be paid in full.
         if len(self._indices) != len(self.rewards):
             raise InvalidRewardsError("an account has two rewards in one job", expected="one leaf per account")
         leaves = [leaf(job_id, r.account, r.cumulative, r.evidence) for r in self.rewards]
@@ -120,7 +135,11 @@ class RewardTree:
 
     @classmethod
     def from_document(cls, job_id: int, document: object, root: bytes) -> RewardTree:
-        """Rebuild the tree from a published document and verify it against `root`. Raises `InvalidRewardsError`."""
+        """Rebuild a job's tree of rewards from an untrusted `document` with its "leaves", and verify it against `root`.
+
+        Raises:
+            InvalidRewardsError: The document is malformed, or leads to another root.
+        """
         try:
             published = msgspec.convert(document, _Published)
             # One leaf at a time, because no other thread runs while msgspec matches patterns.
@@ -138,7 +157,7 @@ class RewardTree:
 
     @property
     def root(self) -> bytes:
-        """The 32-byte root, or `NO_ROOT` if the tree is empty."""
+        """The 32-byte Merkle root of the rewards, or `NO_ROOT` if nobody is rewarded."""
         return self._tree.root if self._tree else NO_ROOT
 
     @property
@@ -147,22 +166,26 @@ class RewardTree:
         return sum(reward.cumulative for reward in self.rewards)
 
     def reward_of(self, account: str) -> Reward | None:
+        """Return the reward of the account with this address, in any case, or None if the tree has none for it."""
         index = self._indices.get(account.lower())
         return None if index is None else self.rewards[index]
 
     def proof(self, account: str) -> list[bytes]:
-        """Return an account's Merkle proof. Raises `KeyError` if it has no reward."""
+        """Return the Merkle proof with which `account` claims its reward. Raises `KeyError` if it has no reward."""
         if self._tree is None:
             raise KeyError(account)
         return self._tree.proof(self._indices[account.lower()])
 
     def leaves(self) -> list[dict[str, str | bytes]]:
-        """Return the leaves in their published form."""
+        """Return the rewards as the list of dictionaries that is published on IPFS, and that `from_document` reads."""
         return [{"account": r.account, "cumulative": str(r.cumulative), "evidence": r.evidence} for r in self.rewards]
 
 
 def claim(client: ChainClient, tree: RewardTree, account: str) -> int:
-    """Claim an account's outstanding reward and return the wei paid, which may be 0."""
+    """Have the escrow contract pay `account` the unclaimed part of its reward in `tree`. Return the wei paid, or 0.
+
+    The client's wallet pays the gas, and need not be `account`. Blocking.
+    """
     reward = tree.reward_of(account)
     if reward is None or client.escrow.claimed(tree.job_id, account) >= reward.cumulative:
         return 0

@@ -1,6 +1,9 @@
 """A development network on one machine: a chain with the contracts, a bootstrap peer, a validator and trainers.
 
-Start reading at `network.Devnet`. `chains` launches the chain, `deployer` gives it contracts and funds, and `services`
-and `workers` run the daemons beside it. This package may import `chain`, `p2p` and `ipfs`, but runs
-the roles only as programs.
+Start at `network.Devnet`, which starts and stops all of it. `chains` launches the chain, whose prefunded accounts come
+from `accounts`, and `deployer` gives it contracts and hands out funds. `services` runs the bootstrap peer, and
+`workers` the validator and the trainers. `network_file` tells other commands where the devnet is.
+
+`embedded` is the default chain, which runs on py-evm and is served by `jsonrpc`. A hosted network uses both of them
+too. This package may import `chain`, `p2p` and `ipfs`, but runs the roles only as separate programs.
 """

@@ -11,7 +11,10 @@ from hydra_node.errors import HydraError
 
 
 def dev_accounts(mnemonic: str, count: int) -> list[LocalAccount]:
-    """Derive the first `count` accounts of a mnemonic by BIP-44, as Anvil does. Raises HydraError."""
+    """Derive the first `count` Ethereum accounts of a BIP-39 `mnemonic`, which are those that a local chain prefunds.
+
+    The derivation path is that of BIP-44, as in Anvil and Ganache. Raises HydraError if the mnemonic is invalid.
+    """
     try:
         seed = seed_from_mnemonic(mnemonic, "")
     except ValidationError as error:

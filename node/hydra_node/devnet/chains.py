@@ -1,11 +1,12 @@
-"""One interface to local chains: embedded, Ganache or Anvil.
+"""Launch a local Ethereum chain as a child process: the embedded one, Ganache or Anvil.
 
     spec = ChainSpec("ganache", block_time=1)
     with launch(spec, log=Path("chain.log")) as chain:
         Rpc(chain.rpc_url)
 
 A launched chain funds the developer accounts of `spec.mnemonic`. It mines a block every `block_time` seconds, even if
-empty (Ganache also mines one per transaction, see `ganache.cjs`). With 0 it mines only on transactions.
+the block is empty. With 0, it mines only when a transaction arrives. Ganache always mines a block for each transaction
+as well; see `ganache.cjs`.
 """
 
 import contextlib
@@ -42,15 +43,15 @@ _INSTALL_REMEDY = "use the built-in --chain embedded, or run `make install` in a
 
 
 class ChainNotInstalledError(HydraError):
-    """The chain's executable is not installed."""
+    """The program that runs the chosen local chain, such as Ganache, Node.js or Anvil, is not installed."""
 
 
 class ChainFailedError(HydraError):
-    """The chain process exited or did not respond."""
+    """The process of a local chain exited or did not respond while it was starting."""
 
 
 class PortTakenError(ChainFailedError):
-    """The port is in use by another process."""
+    """A local chain cannot start, because another process already listens on its port."""
 
     def __init__(self, port: int) -> None:
         super().__init__(
@@ -61,10 +62,17 @@ class PortTakenError(ChainFailedError):
 
 @dataclass(frozen=True, slots=True)
 class ChainSpec:
-    """Launch options. `kind` is a key of PROGRAMS, `port` 0 picks a free port, and without `data` nothing persists.
+    """The options with which to launch a local Ethereum chain.
 
-    The default mnemonic is public, but a devnet's own is a secret. It is passed in the environment, which other users
-    of the machine cannot read. Anvil takes it only on the command line, so it must never control real funds.
+    Attributes:
+        kind: The program: "embedded", "ganache" or "anvil".
+        block_time: The seconds between blocks. With 0, only a transaction makes a block.
+        chain_id: The chain's ID.
+        port: The port of its JSON-RPC server. 0 picks a free one.
+        data: The directory for its database. Without one, nothing persists.
+        mnemonic: The phrase from which its prefunded accounts derive. The default is public, but a devnet's own is a
+            secret. It is passed in the environment, which other users of the machine cannot read. Anvil takes it only
+            on the command line, so it must never control real funds.
     """
 
     kind: str
@@ -79,7 +87,7 @@ class ChainSpec:
 
 @dataclass(frozen=True, slots=True)
 class ChainCommand:
-    """A chain's command line, the variables to add to its environment, and the URL it will listen on."""
+    """How to start a local chain: its command line, the variables to add to its environment, and its future URL."""
 
     arguments: tuple[str, ...]
     environment: dict[str, str] = field(repr=False)
@@ -88,7 +96,7 @@ class ChainCommand:
 
 @dataclass(slots=True)
 class LocalChain:
-    """A running chain. Exiting the context stops its process, `child`."""
+    """A local Ethereum chain that runs as the child process `child`. Leaving its context stops that process."""
 
     rpc_url: str
     chain_id: int
@@ -105,14 +113,23 @@ class LocalChain:
 
 
 def command(spec: ChainSpec) -> ChainCommand:
-    """Choose a port and build the chain's command line. Raises ChainNotInstalledError."""
+    """Return the command line that would start a local chain, choosing a free port if needed, without starting it.
+
+    Raises:
+        ChainNotInstalledError: The chain's program is not installed.
+    """
     port = spec.port or free_port()
     arguments = tuple(PROGRAMS[spec.kind](spec, str(port)))
     return ChainCommand(arguments, {MNEMONIC_VARIABLE: spec.mnemonic}, f"http://127.0.0.1:{port}")
 
 
 def launch(spec: ChainSpec, log: Path) -> LocalChain:
-    """Start a chain in a new session and wait until it responds. Raises ChainNotInstalledError, ChainFailedError."""
+    """Start a local chain as a background process whose output goes to the file `log`, and wait until it responds.
+
+    Raises:
+        ChainNotInstalledError: The chain's program is not installed.
+        ChainFailedError: The port is taken, or the process exited or did not respond.
+    """
     if spec.port and not _is_free(spec.port):
         raise PortTakenError(spec.port)
     invocation = command(spec)
@@ -133,7 +150,7 @@ def launch(spec: ChainSpec, log: Path) -> LocalChain:
 
 
 def probe_chain_id(url: str) -> int | None:
-    """Return the chain ID at `url`, or None if there is no valid response."""
+    """Ask the JSON-RPC server at `url` once for its chain ID, and return None if it gives no valid response."""
     try:
         return Rpc(url, retry_timeout=0).chain_id
     except RpcUnavailableError:
@@ -141,7 +158,7 @@ def probe_chain_id(url: str) -> int | None:
 
 
 def free_port() -> int:
-    """Return a free loopback port, without reserving it."""
+    """Return a TCP port that is free on the loopback interface now. It is not reserved, so others may take it."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
@@ -220,7 +237,7 @@ def node_program() -> str:
 
 
 def npm_package(name: str) -> Path:
-    """Return the directory of one of the project's npm packages. Raises ChainNotInstalledError."""
+    """Return the directory of an npm package in the checkout's `node_modules`. Raises ChainNotInstalledError."""
     package = CHECKOUT / "node_modules" / name
     if (package / "package.json").exists():
         return package

@@ -1,4 +1,4 @@
-"""The account that deploys a devnet's contracts, owns all its tokens at first, and hands them out."""
+"""Deploy a devnet's contracts and hand out its test funds, from the account that owns all of its tokens at first."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -26,9 +26,12 @@ FUND_ETHER = 10**18
 
 
 def mnemonic(folder: Path) -> str:
-    """Return the mnemonic of the devnet in `folder`, and create it for a new one. Raises HydraError if it is lost.
+    """Return the secret phrase from which the funded accounts of the devnet in `folder` derive, creating it if needed.
 
-    Each devnet has its own: with the well-known one, anybody who can send a transaction would own all its funds.
+    Each devnet has its own: with the well-known phrase, anybody who can send a transaction would own all its funds.
+
+    Raises:
+        HydraError: The devnet has a chain, but its phrase is lost.
     """
     path = folder / "mnemonic"
     if not path.exists():
@@ -40,13 +43,20 @@ def mnemonic(folder: Path) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Deployer:
-    """The first account of the devnet in `folder`, whose chain runs at `url`. Amounts are in wei."""
+    """Deploys the contracts of the devnet in `folder`, whose chain runs at `url`, and sends test funds to accounts.
+
+    It signs with the devnet's first prefunded account. Amounts are in wei.
+    """
 
     folder: Path
     url: str
 
     def is_deployed(self) -> bool:
-        """Return whether the contracts have been deployed. Raises HydraError if they are lost or outdated."""
+        """Return whether the devnet's contracts have been deployed.
+
+        Raises:
+            HydraError: They were deployed, but the chain has lost them, or they belong to another release.
+        """
         if not (self.folder / DEPLOYMENT).exists():
             return False
         deployment = self._deployment()
@@ -66,17 +76,17 @@ class Deployer:
         return True
 
     def deploy(self) -> None:
-        """Deploy the contracts, or resume an interrupted deployment."""
+        """Deploy Hydra's contracts to the devnet and write its deployment file, or resume an interrupted deployment."""
         rpc = self._connect()
         deploy.deploy(rpc, self._sender(rpc), self.folder / DEPLOYMENT)
 
     def fund(self, account: str, tokens: int) -> None:
-        """Send `tokens` of HYDRA, and ether for gas, to `account`."""
+        """Send `tokens` wei of the devnet's HYDRA, and one ether for gas, to the address `account`."""
         grants = {parse_address(account): deploy.Funds(FUND_ETHER, tokens)}
         deploy.fund(self._sender(self._connect()), self._deployment(), grants)
 
     def top_up(self, accounts: Iterable[str], tokens: int) -> None:
-        """Send each account what it lacks of `tokens` of HYDRA, and of ether for gas."""
+        """Send each of the `accounts` what it lacks in order to hold `tokens` wei of HYDRA and one ether for gas."""
         rpc = self._connect()
         deployment = self._deployment()
         token = HydraToken(rpc, deployment.address(HydraToken.NAME))

@@ -1,7 +1,8 @@
 """A JSON-RPC 2.0 server without batches, for the embedded chain of a devnet or of a hosted network.
 
 A method is a function whose annotations, such as `Address`, validate and decode its positional parameters. An
-annotation carries its decoder, a function that raises ValueError, or is a class with a `decode` method.
+annotation is either `Annotated` with a decoder, which is a function that raises ValueError, or a class with a `decode`
+method.
 """
 
 import asyncio
@@ -56,7 +57,11 @@ def _address(value: object) -> AddressBytes:
 
 
 def quantity(value: object, bits: int = 62) -> int:
-    """Decode an unsigned number, given in hexadecimal or as an integer. Raises ValueError."""
+    """Decode a JSON-RPC parameter as an unsigned number of at most `bits` bits, from a hex string or an integer.
+
+    Raises:
+        ValueError: The value is not such a number.
+    """
     number = value if type(value) is int else int(_digits(value), 16)
     if not 0 <= number < 2**bits:
         raise ValueError(f"it is not an unsigned number of {bits} bits")
@@ -71,9 +76,9 @@ Quantity = Annotated[int, quantity]
 
 @dataclass(frozen=True)
 class SimulatedCall:
-    """The call that `eth_call` and `eth_estimateGas` simulate. It cannot choose its gas.
+    """The contract call that an `eth_call` or `eth_estimateGas` request asks the embedded chain to simulate.
 
-    Without `to`, it creates a contract. Clients differ in whether they name the payload `data` or `input`.
+    The caller cannot choose the gas. If `to` is None, the call creates a contract.
     """
 
     sender: AddressBytes
@@ -83,12 +88,14 @@ class SimulatedCall:
 
     @classmethod
     def decode(cls, value: object) -> Self:
+        """Parse the call object of a JSON-RPC request. Raises ValueError if it is malformed."""
         fields = msgspec.convert(value, dict[str, Any])
         data = _bytes(fields.get("data", "0x"))
         return cls(
             sender=_address(fields.get("from", "0x" + "00" * 20)),
             to=None if fields.get("to") is None else _address(fields["to"]),
             value=quantity(fields.get("value", 0), bits=256),
+            # Clients differ in whether they name the payload "data" or "input".
             payload=_bytes(fields.get("input", "0x")) or data,
         )
 
@@ -101,7 +108,10 @@ class _EncodedFilter(msgspec.Struct, forbid_unknown_fields=True, rename="camel")
 
 @dataclass(frozen=True)
 class LogFilter:
-    """The only query for logs that Hydra makes: those of some contracts, in an inclusive range of blocks."""
+    """The parameter of an `eth_getLogs` request: the contracts' addresses, and the blocks `first` to `last` inclusive.
+
+    Filters by topic are not supported, since Hydra uses none.
+    """
 
     address: list[AddressBytes]
     first: int
@@ -109,12 +119,16 @@ class LogFilter:
 
     @classmethod
     def decode(cls, value: object) -> Self:
+        """Parse the filter object of an `eth_getLogs` request. Raises ValueError if it is malformed or unsupported."""
         query = msgspec.convert(value, _EncodedFilter)
         return cls([_address(each) for each in query.address], quantity(query.from_block), quantity(query.to_block))
 
 
 class RefusalError(Exception):
-    """The error response of a method. Messages use geth's wording, on which clients match."""
+    """Raised by a method of the embedded chain to answer a JSON-RPC request with an error `message`, `code` and `data`.
+
+    Messages use geth's wording, because clients recognize errors by their text.
+    """
 
     def __init__(self, message: str, code: int = FAILED, data: Any = None) -> None:
         super().__init__(message)
@@ -134,7 +148,10 @@ _Params = list[_Scalar | dict[str, _Scalar | list[str]]] | None
 
 
 def application(methods: Mapping[str, Callable[..., Any]]) -> web.Application:
-    """Return a server for these methods. Coroutines run on the event loop, and plain functions in threads."""
+    """Return an aiohttp application that serves these JSON-RPC `methods`, which are keyed by name, over HTTP.
+
+    Coroutines run on the event loop, and plain functions in threads.
+    """
     app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_loopback_origins_only])
     app.router.add_post("/", partial(_respond_over_http, methods))
     return app
@@ -145,7 +162,7 @@ async def _respond_over_http(methods: Mapping[str, Callable[..., Any]], http: we
 
 
 async def respond(methods: Mapping[str, Callable[..., Any]], body: bytes) -> bytes:
-    """Return the response to an encoded request."""
+    """Run the JSON-RPC request in `body` with one of the `methods`, and return the encoded result or error response."""
     response: dict[str, Any] = {"jsonrpc": "2.0", "id": None}
     try:
         request = _parse(body)

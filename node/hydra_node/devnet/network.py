@@ -1,4 +1,4 @@
-"""A development network that runs in the background, and resumes where it stopped.
+"""Start, stop and fund a development network that runs in the background, and resumes where it stopped.
 
 Its folder holds `settings.json` (what `up` resumes), `data/` (the chain), `deployment.json` (the contracts' addresses),
 `mnemonic`, `workers/`, and a record and a log for each process. Signing and deploying are slow to import, so the
@@ -28,12 +28,12 @@ _STOP_FIRST = "stop it first: hydra-node devnet down"
 
 @dataclass(frozen=True, slots=True)
 class DevnetStatus:
-    """A running devnet.
+    """The addresses and processes of a local development network that is running.
 
     Attributes:
-        chain: The backend: "embedded", "ganache" or "anvil".
+        chain: The program that runs the chain: "embedded", "ganache" or "anvil".
         chain_id: The chain's ID.
-        block_time: Seconds between blocks. With 0, only a transaction makes a block.
+        block_time: The seconds between blocks. With 0, only a transaction makes a block.
         rpc: The chain's URL on this machine.
         pid: The chain's process ID.
         peer: The multiaddr of the bootstrap peer, or None if it has crashed.
@@ -89,7 +89,7 @@ class Devnet:
 
     @property
     def trainers(self) -> int | None:
-        """How many trainers `up` runs by default, or None if the devnet is bare."""
+        """How many trainers `up` starts by default, or None if the devnet is *bare*: without validator or trainers."""
         return (self._saved_settings() or _Settings()).trainers
 
     def up(

@@ -1,4 +1,4 @@
-"""`network.json`: default connection settings for all commands, written by `hydra-node devnet up`."""
+"""The file `network.json`, by which `hydra-node devnet up` tells other commands how to reach the running devnet."""
 
 from pathlib import Path
 
@@ -14,18 +14,22 @@ DEPLOYMENT = "deployment.json"
 
 
 class InvalidNetworkFileError(HydraError):
-    """The network file is malformed."""
+    """The file `network.json`, which holds the addresses of the local devnet, is corrupt."""
 
 
 class Network(Document, frozen=True, kw_only=True):
-    """The chain's RPC URL and the bootstrap peer addresses."""
+    """How to reach a running devnet: the URL of its chain, `rpc`, and the addresses of its `bootstrap` peers."""
 
     rpc: str
     bootstrap: tuple[str, ...] = ()
 
 
 def read(directory: Path) -> Network | None:
-    """Read the network file in `directory`, or return None if there is none. Raises InvalidNetworkFileError."""
+    """Return the addresses of the devnet whose folder is `directory`, or None if it has no `network.json`.
+
+    Raises:
+        InvalidNetworkFileError: The file is corrupt.
+    """
     path = directory / NAME
     try:
         return Network.from_json(filesystem.read_shared(path))
@@ -36,5 +40,6 @@ def read(directory: Path) -> Network | None:
 
 
 def write(directory: Path, rpc: str, bootstrap: tuple[str, ...]) -> None:
+    """Save the chain's URL and the bootstrap peers' addresses as `network.json` in a devnet's folder, `directory`."""
     network = Network(rpc=rpc, bootstrap=bootstrap)
     filesystem.write_private(filesystem.private_directory(directory) / NAME, network.to_json())

@@ -1,4 +1,4 @@
-"""The daemon that runs alongside a devnet's chain as its bootstrap peer."""
+"""Run a devnet's bootstrap peer, through which its nodes find each other, as a background process."""
 
 import os
 import re
@@ -24,12 +24,15 @@ class _Serving(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class BootstrapPeer:
-    """The peer through which the nodes of the devnet in `directory` find each other."""
+    """Starts and stops the background peer through which the nodes of the devnet in `directory` find each other."""
 
     directory: Path
 
     def up(self, listen: str) -> str:
-        """Serve on `listen` and return the address. Port 0 prefers the previous port. Raises ProcessFailedError."""
+        """Start the devnet's bootstrap peer on `listen`, a HOST:PORT, unless it runs there. Return its multiaddr.
+
+        With port 0, it prefers the port that it had last time. Raises ProcessFailedError if it cannot start.
+        """
         record = supervisor.find(self._file("json"), _Serving)
         if record and record.details.listen == listen:
             return record.details.address
@@ -44,11 +47,11 @@ class BootstrapPeer:
         return self._start(listen, listen)
 
     def down(self) -> bool:
-        """Stop the daemon. Return False if it was not running."""
+        """Stop the devnet's bootstrap peer. Return False if it was not running."""
         return supervisor.stop(self._file("json"))
 
     def address(self) -> str | None:
-        """Return the daemon's address, or None if it is not running."""
+        """Return the multiaddr of the devnet's bootstrap peer, or None if it is not running."""
         record = supervisor.find(self._file("json"), _Serving)
         return record.details.address if record else None
 
@@ -67,7 +70,10 @@ class BootstrapPeer:
 
 
 def environment_for(home: Path) -> dict[str, str]:
-    """Return the environment of a daemon, without the user's settings that may name another chain, wallet or port."""
+    """Return the environment variables for a child Hydra process that must use `home` as its HYDRA_HOME.
+
+    Most of the user's own HYDRA_ variables are left out, since they may name another chain, wallet or port.
+    """
     inherited = {
         name: value for name, value in os.environ.items() if name in _SHARED_SETTINGS or not name.startswith("HYDRA_")
     }

@@ -1,6 +1,6 @@
-"""A devnet's own validator and trainers, so that one person can try out a job.
+"""Run a devnet's own validator and trainers, its *workers*, so that one person can try out a job.
 
-They are the ordinary programs. Each has a home of its own, `workers/NAME`, with its wallet, blocks and log.
+They are the ordinary programs. Each has a home directory of its own, `workers/NAME`, with its wallet, blocks and log.
 """
 
 import secrets
@@ -19,7 +19,7 @@ from hydra_node.system.processes import python_command
 STAKE = 20_000 * HYDRA_TOKEN.unit
 """The wei that each worker receives and stakes. The user's wallet receives as much."""
 DEFAULT_TRAINERS = 2
-"""As many as a default job needs."""
+"""The number of trainers of a new devnet, which is as many as a default job needs."""
 MAX_TRAINERS = 16
 START_SECONDS = 120.0
 _RECORD = "process.json"
@@ -75,16 +75,16 @@ class _Worker:
 
 
 def up(directory: Path, trainers: int, *, rpc: str, peer: str) -> None:
-    """Run one validator and exactly `trainers` trainers, and return once they can take jobs.
+    """Run one validator and exactly `trainers` trainers for a devnet, funded and staked, and wait until they are ready.
 
     Args:
-        directory: The running devnet.
-        trainers: Number of trainers. Those that already run are kept.
-        rpc: URL of the devnet's chain.
-        peer: Multiaddr of its bootstrap peer.
+        directory: The folder of the running devnet.
+        trainers: The number of trainers. Those that already run are kept.
+        rpc: The URL of the devnet's chain.
+        peer: The multiaddr of its bootstrap peer.
 
     Raises:
-        ProcessFailedError: A worker did not start. `down` stops the others.
+        ProcessFailedError: A process did not start. `down` stops the others.
     """
     from hydra_node.devnet.deployer import Deployer
 
@@ -110,7 +110,7 @@ def up(directory: Path, trainers: int, *, rpc: str, peer: str) -> None:
 
 
 def down(directory: Path) -> bool:
-    """Stop the workers, and return whether any was running. Raises HydraError."""
+    """Stop the validator and trainers of the devnet in `directory`, and return whether any was running."""
     homes = list(_records(directory))
     for home in homes:
         supervisor.stop(home / _RECORD)
@@ -118,12 +118,12 @@ def down(directory: Path) -> bool:
 
 
 def running(directory: Path) -> dict[str, int]:
-    """Return the process IDs of the running workers by name."""
+    """Return the process IDs of a devnet's running validator and trainers, by name, such as "trainer-1"."""
     return {home.name: record.process.pid for home, record in _records(directory).items()}
 
 
 def stopped_addresses(directory: Path) -> frozenset[str]:
-    """Return the addresses of the workers that are not running, although their stake may still be on the chain."""
+    """Return the wallet addresses of a devnet's validator and trainers that are stopped, but may still have stake."""
     from hydra_node.chain.wallet.keystore import WalletStore
 
     homes = set(directory.glob("workers/*/")) - set(_records(directory))

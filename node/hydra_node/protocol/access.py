@@ -208,6 +208,7 @@ class BlockAccess:
     def _add(self, grant: _Grant) -> None:
         known = self._grants.get(grant.root.digest, ())
         if grant not in known:
+            # A new tuple, and not an append, because other threads read the grants without the lock.
             self._grants[grant.root.digest] = (*known, grant)
             if grant.root.codec is not Multicodec.RAW:
                 self._unread.add(grant)

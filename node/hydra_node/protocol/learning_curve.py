@@ -64,5 +64,6 @@ def extend(curve: Curve, metrics: Sequence[StepMetrics], steps: int) -> Curve:
             last = points.pop()
             total += last.value * last.count
             count += last.count
+        # The mean is rounded in integers, since validators must agree on every digit.
         points.append(Point(step, (total + count // 2) // count, count))
     return tuple(points[:MAX_POINTS])

@@ -124,6 +124,7 @@ def validator_stake(client: ChainClient) -> int:
 def committee_collateral(client: ChainClient, reward: int) -> int:
     """Return the wei of stake that the validators of a job must lock in total, given the job's `reward`. Blocking."""
     committees = client.committees
+    # A quorum alone must lock the required share of the reward, so the whole committee locks proportionally more.
     return reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
 
 

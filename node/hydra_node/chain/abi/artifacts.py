@@ -1,4 +1,4 @@
-"""The compiled contracts that ship with the package."""
+"""Load the compiled contracts that ship with the package, and map the names in their ABIs to Python names."""
 
 import json
 import keyword
@@ -15,7 +15,7 @@ ARTIFACTS = Path(__file__).parents[1] / "artifacts"
 
 @dataclass(frozen=True, slots=True)
 class Artifact:
-    """A contract's JSON ABI and hex-encoded creation bytecode."""
+    """A compiled Solidity contract: its `name`, its JSON `abi`, and its creation `bytecode` in hex."""
 
     name: str
     abi: list[Any]
@@ -26,7 +26,7 @@ class Artifact:
         return [entry for entry in self.abi if entry["type"] == kind]
 
     def function(self, name: str) -> Any:
-        """Return a function's ABI entry. Raises `HydraError`."""
+        """Return the ABI entry of the function with this Solidity `name`. Raises `HydraError` if there is none."""
         for entry in self.entries("function"):
             if entry["name"] == name:
                 return entry
@@ -34,14 +34,14 @@ class Artifact:
 
 
 def names() -> list[str]:
-    """Return the names of all packaged contracts."""
+    """Return the sorted names of the compiled contracts that ship with the package, such as "JobEscrow"."""
     # Not plan.json. A pattern cannot say that, because Windows matches it without regard to case.
     return sorted(path.stem for path in ARTIFACTS.glob("*.json") if path.stem[0].isupper())
 
 
 @cache
 def load(name: str) -> Artifact:
-    """Return a contract's artifact. Raises `HydraError`."""
+    """Return the ABI and bytecode of the packaged contract with this `name`. Raises `HydraError` if there is none."""
     if name not in names():
         raise HydraError(f"unknown contract {name[:80]!r}", expected=f"one of {', '.join(names())}")
     artifact = json.loads((ARTIFACTS / f"{name}.json").read_bytes())
@@ -49,12 +49,12 @@ def load(name: str) -> Artifact:
 
 
 def snake(name: str) -> str:
-    """Convert to snake_case: stakeOf -> stake_of, DOMAIN_SEPARATOR -> domain_separator."""
+    """Convert a Solidity name to snake_case: stakeOf -> stake_of, DOMAIN_SEPARATOR -> domain_separator."""
     return re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()
 
 
 def field_name(name: str) -> str:
-    """Return the name that a field of a struct or event has in the bindings."""
+    """Return the Python name of a field of a Solidity struct or event: snake_case, with "_" after a keyword."""
     field = snake(name)
     return f"{field}_" if keyword.iskeyword(field) else field
 

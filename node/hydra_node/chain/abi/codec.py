@@ -1,4 +1,4 @@
-"""Conversion between ABI values and the bindings' types, in which structs are dataclasses and enums are `IntEnum`s."""
+"""Encode contract calls, and convert decoded ABI values to the Python types in `chain.bindings` and `chain.enums`."""
 
 from __future__ import annotations
 
@@ -32,31 +32,46 @@ def _checksummed(address: str) -> str:
 
 @cache
 def offline_web3() -> Web3:
-    """Return a shared `Web3` that only decodes."""
+    """Return a shared `Web3` instance without a connection, for use of its ABI encoder and decoder."""
     from hydra_node.chain.rpc.provider import create_web3
 
     return create_web3()
 
 
 def encode_call(contract: str, function: str, args: Sequence[Any]) -> bytes:
-    """Return the calldata for a function. Raises `HydraError`."""
+    """Return the calldata that calls a `function` of a packaged `contract` with `args`: its selector and arguments.
+
+    Raises:
+        HydraError: The function is unknown, or an argument does not fit its Solidity type.
+    """
     abi = load(contract).function(function)
     return function_abi_to_4byte_selector(abi) + encode_params(abi["inputs"], args, function)
 
 
 def encode_values(prefix: Sequence[str], contract: str, function: str, values: Sequence[Any]) -> bytes:
-    """Return `abi.encode` of values that have the types `prefix`, followed by those of a function's parameters."""
+    """ABI-encode `values` that have the Solidity types in `prefix`, followed by the types of a function's parameters.
+
+    The result equals Solidity's `abi.encode`, so Python can compute the hash that a contract does.
+    """
     params: list[Any] = [*({"name": "", "type": kind} for kind in prefix), *load(contract).function(function)["inputs"]]
     return encode_params(params, values, function)
 
 
 def encode_params(params: Sequence[Any], values: Sequence[Any], where: str) -> bytes:
-    """Return `abi.encode` of values for ABI parameters. Raises `HydraError`, prefixed with `where`."""
+    """ABI-encode `values`, whose types the ABI entries `params` give, like Solidity's `abi.encode`.
+
+    Raises:
+        HydraError: A value does not fit its type. The message begins with `where`.
+    """
     return encode([collapse_if_tuple(each) for each in params], to_abi(params, values, where))
 
 
 def to_abi(params: Sequence[Any], args: Sequence[Any], where: str) -> tuple[Any, ...]:
-    """Validate arguments and convert them for web3.py. Raises `HydraError`, prefixed with `where`."""
+    """Check Python `args` against the ABI entries `params`, and convert them for the encoder. Structs become tuples.
+
+    Raises:
+        HydraError: An argument is missing or does not fit its type. The message begins with `where`.
+    """
     if len(params) != len(args):
         raise HydraError(f"{where} was given {len(args)} values", expected=f"{len(params)}")
     return tuple(_convert(param, value, where) for param, value in zip(params, args, strict=True))
@@ -79,7 +94,7 @@ def _convert(param: Any, value: Any, where: str) -> Any:
 
 
 def from_abi(param: Any, value: Any) -> Any:
-    """Convert a value decoded by web3.py to its type in the bindings."""
+    """Convert a raw decoded `value` with the ABI entry `param` to its Python type, such as a dataclass or an enum."""
     if isinstance(value, bytes):  # includes indexed arrays and structs, of which a log holds only the hash
         return value
     if param["type"].endswith("]"):
@@ -92,4 +107,5 @@ def from_abi(param: Any, value: Any) -> Any:
     if param["type"] == "address" and value.islower():  # those of logs and reverts are not checksummed yet
         return _checksummed(value)
     enum = ENUMS.get(type_name(param))
+    # A value that the enum lacks stays an integer, so that an unknown state cannot make a whole event undecodable.
     return enum(value) if enum and value in enum.__members__.values() else value

@@ -1,4 +1,4 @@
-"""Decoding of revert data into custom errors with readable messages."""
+"""Decode the data with which a contract call reverts into an exception with a readable message."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -76,9 +76,14 @@ _TEMPLATES = {
 
 
 class RevertedError(HydraError):
-    """A call reverted with the custom error `error_name(error_args)`.
+    """A contract rejected a call, either in simulation or in a mined transaction.
 
-    `transaction` is the hash of the failed transaction, or empty if the simulation reverted and nothing was sent.
+    Attributes:
+        call: The name of the call, such as "JobEscrow.claim".
+        error_name: The name of the Solidity error, such as "NothingToClaim".
+        error_args: The arguments of that error, by name.
+        reason: The error as a phrase for people.
+        transaction: The hash of the failed transaction, or "" if the simulation reverted and nothing was sent.
     """
 
     def __init__(
@@ -92,7 +97,7 @@ class RevertedError(HydraError):
         super().__init__(f"{call} reverted: {reason}" + (f" (transaction {transaction})" if transaction else ""))
 
     def restate(self, currency: Currency) -> None:
-        """Show the amounts of the message in `currency`. Until then they are in base units."""
+        """Rewrite the error's message to show amounts in `currency`, instead of in the token's smallest unit."""
         if self.error_args:
             reason = _format_reason(self.error_name, self.error_args, currency)
             self.what = self.what.replace(self.reason, reason)
@@ -100,15 +105,20 @@ class RevertedError(HydraError):
 
 
 class TokenRefusedError(RevertedError):
-    """A transaction reverted with an error that Hydra's contracts do not raise, so it came from the token.
+    """The token contract refused a transfer. Hydra infers that from a revert that its own contracts do not raise.
 
-    An issuer may block an account or pause its token for any length of time. Retry rarely, and serve the others.
+    An issuer may block an account or pause its token for any length of time. So retry rarely, and go on serving other
+    accounts.
     """
 
 
 @contextmanager
 def explain_reverts(currency: Callable[[], Currency]) -> Iterator[None]:
-    """Restate the reverts of a deployment's transactions in its currency, and tell those of its token apart."""
+    """Improve any `RevertedError` that the block raises, before passing it on.
+
+    Amounts in its message are shown in the network's currency, which `currency` returns. A revert that came from the
+    token's contract becomes a `TokenRefusedError`.
+    """
     try:
         yield
     except RevertedError as error:
@@ -133,13 +143,23 @@ def _is_foreign(error: RevertedError) -> bool:
 
 @cache
 def all_errors() -> Mapping[bytes, Any]:
-    """Return the error ABIs of all contracts by selector, since reverts bubble up from nested calls."""
+    """Return the ABI entries of the errors of all packaged contracts, by their 4-byte selector.
+
+    One table serves all contracts, since a revert bubbles up from nested calls.
+    """
     custom = [error for name in names() for error in load(name).entries("error")]
     return {function_abi_to_4byte_selector(error): error for error in custom + _BUILTIN_ERRORS}
 
 
 def decode_revert(call: str, data: bytes, message: str = "", *, transaction: str = "") -> RevertedError:
-    """Decode revert data, falling back to the node's `message` if the data is empty."""
+    """Build, without raising it, the exception that describes why a contract call reverted.
+
+    Args:
+        call: The name of the call, for the message.
+        data: The revert data, which is an encoded Solidity error.
+        message: The node's own message, which is used if `data` is empty.
+        transaction: The hash of the transaction, if it was mined.
+    """
     error = all_errors().get(data[:4])
     if error is None:
         name = f"0x{data[:4].hex()}" if data else ""
@@ -179,7 +199,10 @@ def split_words(name: str) -> str:
 
 
 def revert_data(error: RpcError) -> bytes | None:
-    """Return the revert data (`data`, or `data.result` on Ganache), or None if the error is not a revert."""
+    """Extract the encoded Solidity error from a node's JSON-RPC error, or return None if the error is not a revert.
+
+    Nodes put the data in different fields. The result is empty for a revert without data.
+    """
     data = _find_hex(error.data)
     if data is not None:
         return data

@@ -6,7 +6,18 @@ import msgspec
 
 
 class ContractEvent(msgspec.Struct, frozen=True):
-    """A decoded log, identified across reorgs by (`block_hash`, `log_index`). `timestamp` is chain time in seconds."""
+    """The base class of all decoded contract events, which records where on the chain the event occurred.
+
+    The pair of `block_hash` and `log_index` identifies an event even across reorganizations.
+
+    Attributes:
+        block: The number of the event's block.
+        block_hash: The hash of that block.
+        tx_hash: The hash of the transaction that emitted the event.
+        tx_index: The position of that transaction in its block.
+        log_index: The position of the event among the logs.
+        timestamp: The block's time, in seconds.
+    """
 
     block: int
     block_hash: bytes
@@ -21,7 +32,7 @@ class ContractEvent(msgspec.Struct, frozen=True):
 
 
 class JobEvent(ContractEvent, frozen=True):
-    """An event that concerns one campaign or training job."""
+    """The base class of the contract events that concern one campaign or training job, which `job_id` names."""
 
     job_id: int
 

@@ -1,4 +1,8 @@
-"""Contract calls that move tokens: deposits, which need an approval first, and the collection of credits."""
+"""The contract calls that move tokens: transfers, deposits that need an ERC-20 approval first, and collecting credits.
+
+All functions block, and amounts are in wei. A call with an *idempotency key* is executed at most once for that key,
+however often it is repeated.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -18,7 +22,15 @@ _CONCURRENT_ITEMS_DIVISOR = 16
 
 @contextmanager
 def ensure_allowance(client: ChainClient, spender: str, amount: int) -> Iterator[None]:
-    """Approve `amount` wei if needed and hold the allowance lock. Raises `HydraError`, `AccountBusyError`."""
+    """Approve the contract `spender` to take `amount` wei of the client's tokens, for a deposit within the block.
+
+    No approval is sent if the allowance already suffices. A lock keeps other threads and processes from using or
+    replacing the allowance until the block ends.
+
+    Raises:
+        HydraError: The client has no wallet.
+        AccountBusyError: Another process held the lock for too long.
+    """
     with require_sender(client.sender, "paying").lock_allowances():
         for _ in range(2):  # the first call may only resume a crashed process's approval, which has been spent
             if client.token.allowance(client.address, spender) >= amount:
@@ -39,7 +51,11 @@ def _approve(client: ChainClient, spender: str, amount: int) -> None:
 
 
 def transfer(client: ChainClient, receiver: str, amount: int, key: str | None = None) -> None:
-    """Send `amount` wei, at most once for an idempotency `key`. Raises `RevertedError`."""
+    """Send `amount` wei of the network's token to `receiver`, at most once for an idempotency `key`.
+
+    Raises:
+        RevertedError: The token refused the transfer.
+    """
     receipt = client.token.transfer(receiver, amount, key=key)
     # ERC-20 lets a token return false instead of reverting, so only its event shows that anything has moved.
     if not any(isinstance(event, Transfer) for event in receipt.events):
@@ -49,13 +65,20 @@ def transfer(client: ChainClient, receiver: str, amount: int, key: str | None = 
 
 
 def stake(client: ChainClient, role: Role, amount: int, key: str | None = None) -> Receipt:
-    """Add `amount` wei to the account's stake, at most once for an idempotency `key`. Raises `RevertedError`."""
+    """Add `amount` wei of the client's tokens to its stake in a `role`, at most once for an idempotency `key`.
+
+    Raises:
+        RevertedError: The contract or the token refused the deposit.
+    """
     with ensure_allowance(client, client.stakes.address, amount):
         return client.stakes.stake(role, amount, key=key)
 
 
 def prepare_top_up(client: ChainClient, role: Role) -> str:
-    """Wait for earlier top-ups of the stake, and return the key for the next. Call this before reading the stake."""
+    """Wait for this wallet's pending additions to its stake, and return the idempotency key for the next addition.
+
+    Call this before reading the stake, or an addition that is still pending would be made twice.
+    """
     return client.stakes.next_key(f"top-up-{role.name.lower()}")
 
 
@@ -67,10 +90,17 @@ def open_job(
     *,
     trainers: Sequence[str] = (),
 ) -> int:
-    """Escrow the reward, pay the opening fee and return the job's ID. Raises `RevertedError`.
+    """Open a campaign or a training job on chain: escrow its reward, pay the opening fee, and return its ID.
 
-    An idempotency `key` opens at most one job, with the terms of the first call that was signed. If a training
-    job names the addresses of `trainers`, nobody else can join it.
+    Args:
+        client: A client with the sponsor's wallet.
+        job: The reward, fee, deadlines and spec.
+        terms: The terms that are specific to a campaign or to a training job.
+        key: An idempotency key. It opens at most one job, with the terms of the first call that was signed.
+        trainers: The addresses of the only trainers that may join a training job. If it is empty, anybody may.
+
+    Raises:
+        RevertedError: The contract refused the terms, or the wallet lacks the tokens.
     """
     with ensure_allowance(client, client.escrow.address, job.reward + client.escrow.opening_fee(job.reward)):
         if isinstance(terms, CampaignTerms):
@@ -81,13 +111,17 @@ def open_job(
 
 
 def resume_opening(client: ChainClient, key: str) -> int | None:
-    """Return the ID of the job that `open_job` opened with `key`, once it is mined, or None if nothing was sent."""
+    """Wait for an interrupted `open_job` with this idempotency `key`, and return the job's ID, or None if unsent."""
     receipt = client.submissions.resume(key) or client.training.resume(key)
     return receipt.event(JobOpened).job_id if receipt else None
 
 
 def submission_fee(client: ChainClient, job_id: int, item_count: int, *, invited: bool) -> int:
-    """Return the fee in wei of the next submission. Raises `RevertedError` if it does not fit."""
+    """Return the fee in wei that the next submission of `item_count` items to a campaign would burn.
+
+    Raises:
+        RevertedError: The campaign has no room for the submission.
+    """
     taken = client.submissions.intake(job_id)
     return client.submissions.submission_fee(job_id, taken.submissions + 1, taken.item_count, item_count, invited)
 
@@ -95,9 +129,10 @@ def submission_fee(client: ChainClient, job_id: int, item_count: int, *, invited
 def max_submission_fee(
     client: ChainClient, job_id: int, item_count: int, *, invited: bool, queued: Sequence[int] = ()
 ) -> int:
-    """Return the fee in wei that a commitment allows for, in case others are mined first.
+    """Return the highest fee in wei that a submission to a campaign should offer, in case others are mined first.
 
-    `queued` has the numbers of items of the caller's own commitments that are not mined yet.
+    The fee rises as a campaign fills up, and a submission fails if the fee exceeds its offer. `queued` has the numbers
+    of items in the caller's own submissions that are not mined yet.
     """
     registry = client.submissions
     terms, taken = registry.terms(job_id), registry.intake(job_id)
@@ -110,15 +145,24 @@ def max_submission_fee(
 
 
 def commit_submission(client: ChainClient, job_id: int, lot: Lot) -> int:
-    """Post a commitment with its fee and bond, and return the submission ID. Idempotent. Raises `RevertedError`."""
+    """Put the hash of a submission on chain, pay its fee and deposit, and return its ID. It is safe to repeat.
+
+    Raises:
+        RevertedError: The campaign does not accept the submission, or the wallet lacks the tokens.
+    """
     fee = max_submission_fee(client, job_id, lot.item_count, invited=lot.invitation != ZERO_ADDRESS)
     with ensure_allowance(client, client.submissions.address, client.submissions.terms(job_id).bond + fee):
+        # The key names the commitment, so that a rerun after a crash resumes this transaction instead of paying again.
         receipt = client.submissions.commit(job_id, lot, fee, key=f"commit-{job_id}-{lot.commitment.hex()}")
     return receipt.event(Committed).submission_id
 
 
 def appeal(client: ChainClient, job_id: int, round_number: int) -> Receipt:
-    """Pay the jury to repeat a round. Raises `RevertedError`."""
+    """Appeal against the result of a job's voting round, and pay the fee for all validators to vote on it again.
+
+    Raises:
+        RevertedError: The result cannot be appealed, or the wallet lacks the tokens.
+    """
     with ensure_allowance(client, client.settlements.address, client.settlements.appeal_fee(job_id)):
         return client.settlements.appeal(job_id, round_number)
 

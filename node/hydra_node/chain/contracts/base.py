@@ -1,4 +1,4 @@
-"""The base class of the generated contract bindings."""
+"""The base class of the generated contract classes, which encodes, sends and decodes their calls."""
 
 from collections.abc import Callable
 from typing import Any, ClassVar
@@ -19,14 +19,22 @@ from hydra_node.errors import HydraError
 
 
 def require_sender(sender: Sender | None, action: str) -> Sender:
-    """Return the sender, or raise HydraError on behalf of a read-only client."""
+    """Return `sender`, or if it is None, raise a HydraError that says that `action` needs a wallet."""
     if sender is None:
         raise HydraError(f"{action} needs a wallet", remedy="select one with --wallet")
     return sender
 
 
 class Contract:
-    """A deployed contract. `scripts.generate_bindings` generates one subclass per contract."""
+    """A deployed contract whose functions can be called by name. Generated subclasses add typed methods.
+
+    Args:
+        rpc: The connection to the chain.
+        address: The contract's address.
+        sender: The account that sends transactions. Without one, only views can be called.
+        currency: Returns the currency in which errors show amounts.
+        require_callable: Takes a name such as "JobEscrow.claim", and raises if that function must not be called.
+    """
 
     NAME: ClassVar[str]
 
@@ -45,17 +53,20 @@ class Contract:
         self._require_callable = require_callable
 
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
-        """Encode a call by function name, for `Sender.send`."""
+        """Encode a call of the Solidity `function` with `args`without sending it. Pass the result to `Sender.send`."""
         title = f"{self.NAME}.{function}"
         self._require_callable(title)
         return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)
 
     def resume(self, key: str) -> Receipt | None:
-        """Wait for the transaction that was sent to this contract with an idempotency key, if any."""
+        """Wait for the transaction sent to this contract with an idempotency `key`, or return None if none was."""
         return self._sender.resume(self._scoped(key)) if self._sender else None
 
     def next_key(self, series: str) -> str:
-        """Wait for the earlier calls of a series, and return the key for the next one. See `Sender.next_key`."""
+        """Wait for the pending calls of a named `series`, and return the idempotency key for the next call in it.
+
+        See `Sender.next_key`.
+        """
         sender = require_sender(self._sender, self.NAME)
         return sender.next_key(self._scoped(series)).removeprefix(self._scoped(""))
 
@@ -64,7 +75,12 @@ class Contract:
         return f"{self.address}/{key}"
 
     def view(self, name: str, *args: Any) -> Any:
-        """Return the result of a view function at the latest block. Raises `RevertedError`."""
+        """Call the read-only Solidity function `name` at the latest block, and return its decoded result.
+
+        Raises:
+            RevertedError: The function reverted.
+            HydraError: There is no such contract at the address.
+        """
         title = f"{self.NAME}.{name}"
         self._require_callable(title)
         outputs = load(self.NAME).function(name)["outputs"]
@@ -88,7 +104,10 @@ class Contract:
         return from_abi(outputs[0], result[0]) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))
 
     def send(self, name: str, *args: Any, key: str | None = None) -> Receipt:
-        """Send a transaction, at most once per idempotency `key`, and wait until it is mined. See `Sender.send`."""
+        """Call the Solidity function `name` in a transaction, and wait until it is mined.
+
+        With an idempotency `key`, the call is executed at most once. See `Sender.send` for the errors.
+        """
         sender = require_sender(self._sender, f"{self.NAME}.{name}")
         scoped_key = None if key is None else self._scoped(key)
         with explain_reverts(self._currency):

@@ -1,6 +1,7 @@
-"""Seeds that nobody can choose: rounds of drand, fetched from untrusted relays and verified by `DrandBeacon`.
+"""Random seeds that no participant can choose, with which validators and trainers are drawn for a job.
 
-A deployment without that contract is a devnet, and uses block hashes.
+On a public chain, a seed is a round of the drand randomness beacon. It is downloaded from untrusted HTTP relays, and
+verified by the `DrandBeacon` contract. A deployment without that contract uses block hashes.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ _MAX_ANSWER_BYTES = 4096
 
 
 class SeedUnavailableError(HydraError):
-    """No relay has served a valid signature of a drand round."""
+    """A random seed is unavailable, because no relay of the drand beacon served a valid signature for its round."""
 
 
 class _Answer(msgspec.Struct):
@@ -33,7 +34,7 @@ class _Answer(msgspec.Struct):
 
 
 def seed_time(client: ChainClient, event: ContractEvent) -> int:
-    """Return the chain time from which the seed that follows an event can be known."""
+    """Return the chain time at which the first random seed after `event` is published, or 0 for block hashes."""
     beacon = _drand(client)
     if beacon is None:
         return 0
@@ -41,7 +42,13 @@ def seed_time(client: ChainClient, event: ContractEvent) -> int:
 
 
 def seed_after(client: ChainClient, event: ContractEvent) -> bytes:
-    """Return 32 bytes that were unknown when `event` occurred, without a transaction. Raises SeedUnavailableError."""
+    """Return 32 random bytes that nobody could know before `event`, and that all nodes agree on. Blocking.
+
+    The seed is the next round of the drand beacon or, on a network without it, the hash of the event's block.
+
+    Raises:
+        SeedUnavailableError: The round is not published yet, or no relay serves it.
+    """
     beacon = _drand(client)
     if beacon is None:
         return event.block_hash
@@ -50,13 +57,17 @@ def seed_after(client: ChainClient, event: ContractEvent) -> bytes:
 
 
 def awaits_relay(client: ChainClient, request: DrawRequested) -> bool:
-    """Return whether a committee's draw cannot proceed until somebody calls `relay`."""
+    """Return whether the draw of a job's validators is waiting for somebody to put its random seed on chain."""
     beacon = _drand(client)
     return beacon is not None and not any(beacon.seed(request.seed_request))
 
 
 def relay(client: ChainClient, request: DrawRequested) -> None:
-    """Bring the seed of a committee's draw on chain, unless it is there. Raises SeedUnavailableError."""
+    """Download the drand round that seeds the draw of a job's validators, and put it on chain unless it is there.
+
+    Raises:
+        SeedUnavailableError: No relay serves the round.
+    """
     beacon = _drand(client)
     if beacon is not None and awaits_relay(client, request):
         signature, _ = _fetch(client, beacon, request.seed_request)
@@ -64,7 +75,11 @@ def relay(client: ChainClient, request: DrawRequested) -> None:
 
 
 def check_relays(client: ChainClient) -> str:
-    """Say where the seeds come from. Raises SeedUnavailableError if that is drand, and no relay serves its network."""
+    """Test this network's source of random seeds, and return a phrase that describes it for `hydra-node doctor`.
+
+    Raises:
+        SeedUnavailableError: The network uses drand, and no relay serves a valid round.
+    """
     beacon = _drand(client)
     if beacon is None:
         return "block hashes, which are safe only on a devnet"

@@ -1,7 +1,7 @@
-"""The ceilings on a job's size, which follow from the machine that a deployment requires of its validators.
+"""The limits on the memory and disk that a job may need, which follow from the machine that validators must have.
 
-If each validator went by its own machine, a sponsor could size a job so that its own stake completes the quorum, obtain
-the work, abstain, and be refunded.
+If each validator went by its own machine, a sponsor could size a job so that only validators with the sponsor's own
+stake complete the quorum. It could then obtain the work, abstain from the vote, and be refunded.
 """
 
 import math
@@ -14,25 +14,25 @@ from hydra_node.system.memory import MEMORY_SHARE, USABLE_SHARE
 
 
 class JobTooLargeError(HydraError):
-    """Validators would decline the job, whatever their machines."""
+    """A job or campaign needs more memory or disk than the network allows, so every validator would decline it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ceilings:
-    """The most bytes that a job may need of a validator. They are infinite where a deployment sets none."""
+    """The most bytes of `memory` and `disk` that a job may need on a validator. Each may be infinite."""
 
     memory: float = math.inf
     disk: float = math.inf
 
     @classmethod
     def of(cls, limits: Limits) -> Self:
-        """Return what fits the smallest machine that a deployment admits, given its `escrow.limits()`."""
+        """Derive the most memory and disk that a job may need from the size of machine that the contracts require."""
         memory = MEMORY_SHARE * USABLE_SHARE * limits.max_memory_bytes
         disk = USABLE_SHARE * limits.max_disk_bytes
         return cls(memory or math.inf, disk or math.inf)
 
     def check(self, remedy: str, *, memory: int = 0, disk: int = 0) -> None:
-        """Raise JobTooLargeError if a job's estimated bytes of memory or disk exceed the ceilings."""
+        """Raise JobTooLargeError, with this `remedy`, if a job's bytes of `memory` or `disk` exceed the limits."""
         for name, needed, limit in (("memory", memory, self.memory), ("disk", disk, self.disk)):
             if needed > limit:
                 raise JobTooLargeError(

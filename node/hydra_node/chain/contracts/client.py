@@ -1,4 +1,4 @@
-"""`ChainClient`, the entry point to all contracts of a deployment."""
+"""Connect to a network's chain. `connect` returns a `ChainClient`, which is the entry point to all of the contracts."""
 
 import hashlib
 import threading
@@ -52,20 +52,28 @@ _HEAD_SAMPLES = 3
 
 
 class ChainClient:
-    """Typed access to the contracts of one deployment.
+    """A connection to the contracts of one Hydra network, with typed methods for their functions and their events.
 
     View functions return Python values. Other functions send a transaction and return its `Receipt` with decoded
     events. The client is blocking and thread-safe; use `asyncio.to_thread` from coroutines.
 
     Args:
-        rpc: Connection to the chain.
-        deployment: Contract addresses.
-        sender: Account that sends transactions. The client is read-only without one.
-        state_dir: Directory for the event store. Events stay in memory without one.
+        rpc: The connection to the chain.
+        deployment: The contracts' addresses.
+        sender: The account that sends transactions. The client is read-only without one.
+        state_dir: The directory for the event store. Events stay in memory without one.
         with_transfers: Whether the events include all of the token's transfers, which only a devnet's books need. A
             widely used token has millions.
 
     Attributes:
+        token: The ERC-20 token in which the network pays.
+        stakes: The contract that holds the stakes of validators and trainers.
+        escrow: The contract that holds each job's reward, and pays claims.
+        submissions: The contract of campaigns, their invitations and their submissions.
+        committees: The contract that draws each job's validators.
+        training: The contract of training jobs, their trainers and their certified steps.
+        voting: The contract that counts validators' ballots.
+        settlements: The contract that turns votes into results, and handles appeals and cancellations.
         poller: Keeps `history` current for the tasks that wait for it.
     """
 
@@ -104,35 +112,39 @@ class ChainClient:
 
     @property
     def address(self) -> str:
-        """The sender's address. Raises `HydraError` on a read-only client."""
+        """The address of the account that signs this client's transactions. Raises `HydraError` without a wallet."""
         return require_sender(self.sender, "this operation").address
 
     def command(self, arguments: str) -> str:
-        """Return a `hydra-node` command line with the sender's `--wallet` option appended."""
+        """Return a `hydra-node` command line to suggest: `arguments`, and `--wallet` with this wallet's name."""
         name = self.sender.wallet.name if self.sender else ""
         return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
     def about_money(self, text: str) -> str:
-        """Return the part of a message that is about stakes, bonds, fees or refunds, or "" on a hosted network.
+        """Return `text` on a public chain or a devnet, and "" on a hosted network.
 
-        The same contracts run there, but they move only credits, of which everybody has more than they can use.
+        Pass the part of a message that is about stakes, bonds, fees or refunds. The same contracts run on a hosted
+        network, but they move only credits, of which everybody has more than they can use.
         """
         return text if self.rpc.host_key is None else ""
 
     def send(self, call: ContractCall, *, key: str | None = None) -> Receipt:
-        """Send a call and wait until it is mined. Raises `HydraError` and the errors of `Sender.send`."""
+        """Send an encoded contract call as a transaction, and wait until it is mined. Raises like `Sender.send`."""
         with explain_reverts(lambda: self.currency):
             return require_sender(self.sender, "this operation").send(call, key=key)
 
     def operation(self) -> AbstractContextManager[object]:
-        """Keep a block's transactions resumable until it has ended; see `Sender.operation`. Raises `HydraError`."""
+        """Return a context within which transactions can be repeated after a crash without being executed twice.
+
+        See `Sender.operation`. Raises `HydraError` if the client has no wallet.
+        """
         return require_sender(self.sender, "this operation").operation()
 
     def sign_message(self, message: bytes) -> bytes:
-        """Return the 65-byte signature of an EIP-191 personal message.
+        """Sign `message` with the client's wallet as an EIP-191 personal message, and return the 65-byte signature.
 
         Raises:
-            HydraError: The client is read-only.
+            HydraError: The client has no wallet.
         """
         return require_sender(self.sender, "signing").wallet.sign_message(message)
 
@@ -149,7 +161,7 @@ class ChainClient:
 
     @property
     def history(self) -> EventStore:
-        """The deployment's event store, current as of its last `refresh` or the last poll."""
+        """The local store of all events of the network's contracts, as of its last `refresh` or the last poll."""
         with self._opening:  # if two threads opened one each, the poller would update only one of them
             if self._history is None:
                 self._history = self._open_history()
@@ -170,17 +182,17 @@ class ChainClient:
 
     @cached_property
     def currency(self) -> Currency:
-        """The symbol and decimals of the deployment's token, read once. Raises `HydraError`."""
+        """The symbol and decimals of the token in which the network pays, read from the chain on first use."""
         return read_currency(self.rpc, self.token.address)
 
     @cached_property
     def ceilings(self) -> Ceilings:
-        """The size of the largest job that the deployment's validators accept, read once."""
+        """The most memory and disk that a job may need on this network's validators, read on first use."""
         return Ceilings.of(self.escrow.limits())
 
     @cached_property
     def min_stakes(self) -> dict[Role, int]:
-        """The least stake of each role in wei, read once."""
+        """The minimum stake of a trainer and of a validator, in wei, read from the chain on first use."""
         return {Role.TRAINER: self.training.min_trainer_stake(), Role.VALIDATOR: self.stakes.min_validator_stake()}
 
     def _at(self, kind: type[C]) -> C:
@@ -202,15 +214,22 @@ def _is_devnet(deployment: Deployment) -> bool:
 
 
 def open_endpoint(url: str, deployment: Deployment, state_dir: Path, patience: float | None = None) -> Rpc:
-    """Connect to a chain, and give up early only on a URL that has never worked. See `connect` for details."""
+    """Open the JSON-RPC connection to a deployment's chain, with the retry timeout that suits that kind of chain.
+
+    A devnet, or a URL that has never worked, gets only a few seconds for its first answer, since it is probably stopped
+    or mistyped. The URLs that have worked are remembered in `state_dir`. See `connect` for the other arguments and the
+    errors.
+    """
     chain_id = deployment.chain_id
     if chain_id == HOSTED_CHAIN:
         rpc = Rpc(url, chain_id=chain_id, retry_timeout=patience or RETRY_SECONDS)
         clock.set_display_offset(time.time() - clock.chain_time(rpc))
         return rpc
     if _is_devnet(deployment):  # a devnet that does not answer has usually been stopped
+        # Only this first request is impatient. Later ones may have to wait for a busy chain.
         Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT).check_chain(chain_id)
         return Rpc(url, chain_id=chain_id, retry_timeout=patience or RETRY_SECONDS)
+    # The file is named by a hash, because the URL may contain an API key.
     has_worked = state_dir / "endpoints" / hashlib.sha256(url.encode()).hexdigest()
     if not has_worked.exists():
         Rpc(url, chain_id=chain_id, retry_timeout=FIRST_CONTACT_SECONDS).check_chain(chain_id)

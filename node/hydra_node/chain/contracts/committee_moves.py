@@ -1,8 +1,9 @@
-"""The digests and signatures of a committee's moves, computed as `TrainingRegistry` does, without a request.
+"""Compute the digests that a job's validators sign to act together, exactly as `TrainingRegistry` does.
 
-A member signs `move_digest(...)` with `ChainClient.sign_message`. Whoever has collected a quorum sends the signatures,
-in ascending order of signer, to `certify`, `restart` or `seat`. The digest then becomes the job's `link`, which the
-next move's digest covers. So two moves that follow the same link cannot both succeed.
+A job's committee of validators has three *moves*: it certifies steps, restarts the trainers, or changes who has a seat
+in the job. Each validator signs `move_digest(...)` with `ChainClient.sign_message`. Whoever has collected a quorum
+sends the signatures, in ascending order of signer, to `certify`, `restart` or `seat`. The digest then becomes the job's
+*link*, which the next move's digest covers. So two moves that follow the same link cannot both succeed.
 """
 
 from enum import IntEnum
@@ -34,7 +35,13 @@ _KINDS = {Certificate: _Kind.CERTIFY, Launch: _Kind.RESTART, Seating: _Kind.SEAT
 
 
 def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) -> bytes:
-    """Return what members sign to make `move` directly after the move whose digest is `link`, at first zero.
+    """Return the digest that a job's validators sign to certify steps, restart the trainers or change their seats.
+
+    Args:
+        deployment: The network's contracts, so that the signature is valid nowhere else.
+        job_id: The training job.
+        link: The digest of the job's previous move, or 32 zero bytes for the first.
+        move: The certificate, the new launch or the new seating.
 
     Raises:
         HydraError: A field of the move does not fit its Solidity type.
@@ -48,8 +55,9 @@ def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) ->
 
 
 def signer_of(digest: bytes, signature: bytes) -> str | None:
-    """Return the checksummed signer of a digest, or None unless the contract would accept the signature.
+    """Return the address that signed `digest`, or None if the contract would not accept the signature.
 
-    A member that sent another encoding of its signature could otherwise make the whole move revert.
+    A signature has several encodings, of which the contract accepts one. A validator that sent another could otherwise
+    make the transaction with everybody's signatures revert.
     """
     return recover_signer(digest, signature) if is_canonical(signature) else None

@@ -1,7 +1,7 @@
-"""Deployment of the contracts according to `plan.json`, in as few blocks as possible.
+"""Deploy Hydra's contracts according to `plan.json`, in as few blocks as possible, and fund accounts.
 
 All transactions are sent before any receipt is awaited. This works because all addresses follow from the deployer's
-nonce and the parameters, and an account's transactions execute in nonce order.
+nonce and the parameters, and an account's transactions execute in the order of their nonces.
 """
 
 import json
@@ -38,14 +38,18 @@ _TRANSFER_GAS = 100_000
 
 @dataclass(frozen=True, slots=True)
 class Funds:
-    """Ether and tokens for one account, in wei."""
+    """The amounts to give to one account, in wei: `ether` to pay for gas, and the network's `tokens`."""
 
     ether: int = 0
     tokens: int = 0
 
 
 def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
-    """Query the token and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
+    """Check the parameters of a new deployment by simulating the contracts' constructors, so that mistakes cost no gas.
+
+    Raises:
+        HydraError: A value is invalid, the token is unsuitable, or the voting window is too short for the chain.
+    """
     values = _values(rpc, deployer, parameters)
     check_operator(rpc, values)
     check_window(rpc, int(values["min_window"]))
@@ -60,7 +64,7 @@ def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
 def deploy(
     rpc: Rpc, sender: Sender, path: Path, parameters: Parameters | None = None, *, timeout: float = TIMEOUT
 ) -> Deployment:
-    """Deploy all contracts, name their controllers and write the deployment file.
+    """Deploy all of Hydra's contracts, authorize them to call each other, and write their addresses to the file `path`.
 
     The file is written only after everything is mined. Repeating an interrupted call with the same parameters resumes
     its transactions. Raises `HydraError` and the errors of `Sender.send`.
@@ -93,7 +97,7 @@ def deploy(
 
 
 def fund(sender: Sender, deployment: Deployment, grants: Mapping[str, Funds]) -> list[Receipt]:
-    """Send ether and tokens to several accounts and wait for all receipts."""
+    """Send ether and tokens from `sender` to each address in `grants`, and wait until all transfers are mined."""
     token = deployment.address("HydraToken")
     calls: list[ContractCall] = []
     for account, funds in grants.items():
@@ -106,7 +110,7 @@ def fund(sender: Sender, deployment: Deployment, grants: Mapping[str, Funds]) ->
 
 
 def creation_address(deployer: str, nonce: int) -> str:
-    """Return the CREATE address for a deployer and nonce."""
+    """Return the address of the contract that the account `deployer` creates in its transaction with this `nonce`."""
     return to_checksum_address(keccak(rlp.encode([to_canonical_address(deployer), nonce]))[-20:])
 
 

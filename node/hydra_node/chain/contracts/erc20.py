@@ -1,4 +1,4 @@
-"""What a deployment's token says about itself. It may be any ERC-20, so its answers are a stranger's."""
+"""Read the symbol and decimals of a network's token. It may be any ERC-20 contract, so its answers are untrusted."""
 
 from eth_abi.abi import decode
 from eth_abi.exceptions import DecodingError
@@ -19,7 +19,11 @@ _MAX_TEXT_BYTES = 1024
 
 
 def read_currency(rpc: Rpc, token: str) -> Currency:
-    """Return the symbol and decimals of the token at an address. Raises HydraError, RpcError."""
+    """Read the symbol and decimals of the ERC-20 contract at the address `token`. An unsafe symbol becomes "tokens".
+
+    Raises:
+        HydraError: The token reports no usable decimals, or the request failed.
+    """
     word = _ask(rpc, token, "decimals")[:_WORD_BYTES]
     decimals = int.from_bytes(word)
     if len(word) < _WORD_BYTES or decimals > MAX_DECIMALS:
@@ -35,7 +39,7 @@ def read_currency(rpc: Rpc, token: str) -> Currency:
 
 
 def read_text(rpc: Rpc, token: str, function: str) -> str:
-    """Return the token's unchecked "name" or "symbol", or "" if it has none. ERC-20 makes both optional."""
+    """Call the "name" or "symbol" `function` of an ERC-20 token, and return the untrusted text, or "" if absent."""
     answer = _ask(rpc, token, function)[:_MAX_TEXT_BYTES]
     try:
         if len(answer) == _WORD_BYTES:  # early tokens return a bytes32

@@ -1,4 +1,8 @@
-"""A job's state as recorded by events, its phase as users see it, and the permissionless call that advances it."""
+"""Follow a job or campaign through its life: its state from the events, its phase for users, and its deadlines.
+
+A contract cannot act by itself when a deadline passes. So anybody may call `advance`, which makes the transitions that
+are due.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -37,26 +41,29 @@ class NoSuchJobError(HydraError):
 
 
 class JobEndedError(HydraError):
-    """A job ended before the awaited event."""
+    """A job or campaign ended, for example by being canceled, before the event that the caller was waiting for."""
 
 
 def opening_event(history: EventStore, job_id: int) -> JobOpened:
-    """Return a job's `JobOpened` event. Raises HydraError."""
+    """Return the event that opened a job or campaign, with its sponsor and terms. Raises NoSuchJobError."""
     return _latest(history, JobOpened, job_id)
 
 
 def job_state(history: EventStore, job_id: int) -> Job:
-    """Return what `JobEscrow.job` would, without a request. Raises HydraError."""
+    """Return a job's state and deadlines in the escrow contract, from the local events. Raises NoSuchJobError."""
     return _latest(history, JobUpdated, job_id).job
 
 
 def training_terms(history: EventStore, job_id: int) -> TrainingTerms:
-    """Return what `TrainingRegistry.terms` would, without a request. Raises HydraError."""
+    """Return a training job's pay, stake and number of trainers, from the local events. Raises NoSuchJobError."""
     return _latest(history, TrainingOpened, job_id).terms
 
 
 def retained_until(history: EventStore, job_id: int) -> int | None:
-    """Return the chain time at which validators delete a job's data, or None until it ends. Raises HydraError."""
+    """Return the chain time until which validators keep a job's files, or None if the job has not ended yet.
+
+    That is `RETENTION_DAYS` after its end, or its end itself if it had no result. Raises NoSuchJobError.
+    """
     ended_at = job_state(history, job_id).ended_at
     if not ended_at:
         return None
@@ -64,7 +71,10 @@ def retained_until(history: EventStore, job_id: int) -> int | None:
 
 
 def may_be_due(history: EventStore, job_id: int, now: int) -> bool:
-    """Return whether `Settlements.isDue` can be true at a chain time, so that it is worth a request."""
+    """Return whether a deadline of a job may have passed by the chain time `now`, so that `advance` is worth a request.
+
+    The answer comes from the local events. If it is False, the contract's `isDue` is false too.
+    """
     job = job_state(history, job_id)
     if job.ended_at:
         return False
@@ -93,7 +103,11 @@ def _awaits_answers(history: EventStore, job_id: int, now: int) -> bool:
 
 
 def advance(client: ChainClient, job_id: int) -> bool:
-    """Make a job's due transitions, and return whether this call made any."""
+    """Move a job past expired deadlines, such as the end of a vote, by a transaction that anybody may send.
+
+    Returns:
+        Whether this call changed the job. It is False if nothing was due, or if another account was first.
+    """
     if not client.settlements.is_due(job_id):
         return False
     try:
@@ -109,10 +123,13 @@ def advance(client: ChainClient, job_id: int) -> bool:
 
 
 async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | None], what: str) -> T:
-    """Return the first truthy result of `probe`, advancing the job if the client has a wallet and nobody else does.
+    """Wait until `probe`, which is called with a job's state after each poll, returns something true, and return that.
+
+    If the client has a wallet, it also moves the job past any deadline that nobody else acts on. A job always ends by
+    its expiry, so there is no timeout.
 
     Raises:
-        JobEndedError: The job ended first. It always ends by its expiry, so there is no timeout.
+        JobEndedError: The job ended first. `what` names the awaited event in the message.
     """
     clock = asyncio.get_running_loop().time
     checked = clock()
@@ -129,6 +146,8 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
         if job.ended_at:
             raise JobEndedError(f"job {job_id} ended before {what}: {end_reason(client.history, job_id)}")
         if client.sender is not None and clock() > checked + ADVANCE_SECONDS / 2:
+            # The job is advanced only if it was already due at the previous check, which leaves the gas to the
+            # validators.
             if was_due:
                 await asyncio.to_thread(advance, client, job_id)
             checked = clock()
@@ -136,7 +155,7 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
 
 
 def end_reason(history: EventStore, job_id: int) -> str:
-    """Explain why a job ended."""
+    """Return a phrase that tells a user why a job or campaign has ended, such as "it was canceled"."""
     job = job_state(history, job_id)
     if job.canceled_at and not (job.kind == Kind.CAMPAIGN and job.has_work):  # that only closes it early
         return "it was canceled"
@@ -149,13 +168,16 @@ def end_reason(history: EventStore, job_id: int) -> str:
 
 
 def no_such_job(number: int, *, may_be_lost: bool = False) -> NoSuchJobError:
-    """Return the error for a number that belongs to neither a job nor a campaign. It `may_be_lost` after a restore."""
+    """Return, without raising it, the error for a `number` that belongs to neither a job nor a campaign.
+
+    With `may_be_lost`, the message adds that the network's host has restored an older backup.
+    """
     chain = "this chain, whose host has restored an older backup" if may_be_lost else "this chain"
     return NoSuchJobError(f"there is no campaign or job {number} on {chain}", remedy="see: hydra-node job list")
 
 
 def wrong_kind(number: int, actual: Kind) -> NoSuchJobError:
-    """Return the error for a campaign's number where a training job's is needed, or the reverse."""
+    """Return the error to raise for giving a campaign's number in place of a training job's, or the reverse."""
     if actual == Kind.CAMPAIGN:
         what = f"{number} is a campaign, not a training job"
         save = f"to save its data: hydra-node dataset pull campaign:{number} --out FOLDER"
@@ -181,7 +203,7 @@ UNDER_APPEAL = "under appeal"
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """A phase's label and its deadline in chain time, if known."""
+    """What a job is doing now, for display: a `label` such as "accepting data", and the chain time `until` it ends."""
 
     label: str
     until: int | None = None
@@ -191,26 +213,26 @@ class Phase:
 
 
 def display_name(kind: Kind, number: int, title: str = "") -> str:
-    """Return a name such as `campaign 1` or `job 2 "Digit reader"`. Both kinds share one ID sequence."""
+    """Return the name of a campaign or job for messages, such as `campaign 1` or `job 2 "Digit reader"`."""
     name = f"{'campaign' if kind == Kind.CAMPAIGN else 'job'} {number}"
     return f'{name} "{title}"' if title else name
 
 
 def current_phase(client: ChainClient, number: int) -> Phase:
-    """Return a job's phase at the latest block. Blocking. Raises HydraError."""
+    """Read the latest events, and return what a job is doing now, for display. Blocking; raises NoSuchJobError."""
     client.history.refresh()
     return last_phase(client.history, number)
 
 
 def last_phase(history: EventStore, number: int) -> Phase:
-    """Return a job's phase as of the last refresh or poll, without a request. Raises HydraError."""
+    """Return what a job is doing, for display, as of the last refresh of `history`. Raises NoSuchJobError."""
     now = history.now
     opening_event(history, number)
     return phase_of(projection_of_job(history, number), now, number)
 
 
 def phase_of(projection: Projection, now: int, number: int) -> Phase:
-    """Return a job's phase at chain time `now`, given a projection that includes it."""
+    """Return what the job `number` is doing at the chain time `now`, for display, given a `projection` of it."""
     job = projection.jobs[number]
     if job.ended_at:
         unsettled = "canceled" if job.canceled_at else "ended without a result"

@@ -33,9 +33,10 @@ log = logging.getLogger(__name__)
 
 
 def resend_lost(sender: Sender, history: EventStore) -> None:
-    """Find the account's transactions that the host has lost, and send again those that still mean the same.
+    """Send again those of an account's transactions that the network's host has lost by restoring an older backup.
 
-    Blocking, and safe to repeat after a crash. If nothing is lost, it takes one request.
+    Only the transactions that `is_safe_to_resend` allows are sent. The call blocks, and is safe to repeat after a
+    crash. If nothing is lost, it takes one request.
     """
     sender.mark_lost()
     if not sender.outbox.lost():
@@ -56,7 +57,11 @@ def resend_lost(sender: Sender, history: EventStore) -> None:
 
 
 def is_safe_to_resend(entry: OutboxEntry, history: EventStore) -> bool:
-    """Return whether a lost call is a person's decision that has the same meaning on the restored chain."""
+    """Return whether a transaction that was lost when the host restored a backup can be sent again automatically.
+
+    It can if it carries a person's decision, such as a transfer, and any job or submission that it names is older than
+    the backup. A newer number may now belong to somebody else's.
+    """
     title = entry.call.title
     number = int.from_bytes(entry.call.data[_FIRST_ARGUMENT])
     subject: JobOpened | Committed | None
@@ -75,7 +80,7 @@ def is_safe_to_resend(entry: OutboxEntry, history: EventStore) -> bool:
 
 
 def warn_of_restore(history: EventStore) -> None:
-    """Tell the user of a restore that this machine has noticed within a day, even if its daemon noticed it first."""
+    """Log a warning if this machine has noticedin the last day that the network's host restored an older backup."""
     history.refresh()
     if any(time.time() - each.noticed_at < REMINDER_SECONDS for each in history.rollbacks):
         log.warning(

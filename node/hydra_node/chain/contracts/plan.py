@@ -1,8 +1,9 @@
-"""The contracts of a deployment, as a pure function of its parameters.
+"""Compute the creation code and the address of each contract of a deployment from its parameters.
 
-`plan.json` lists the parameters of each profile, each contract's arguments, and who controls whom. Contracts are
-created with CREATE2, so their addresses follow from all of this. Deploying and verifying both use `contracts_of`.
-The brownie scripts import this module too, so it needs only packages that brownie's environment has.
+`plan.json` lists the parameters of each profile, each contract's constructor arguments, and which contracts may call
+which. Contracts are created with CREATE2, so their addresses follow from all of this. Deploying and verifying both use
+`contracts_of`. The brownie scripts import this module too, so it may use only the packages that brownie's environment
+has.
 """
 
 import json
@@ -25,11 +26,11 @@ DECIMALS = 18
 """The decimals of HYDRA, and of the amounts in `plan.json`."""
 
 Values = Mapping[str, int | str]
-"""Every parameter by name."""
+"""The value of every parameter of a deployment, by name."""
 
 
 class Profile(StrEnum):
-    """A set of limits and delays: of days on a public network, minutes among friends, and seconds on a devnet."""
+    """A preset of the contracts' parameters, whose delays are days (public), minutes (testnet) or seconds (devnet)."""
 
     PUBLIC = "public"
     TESTNET = "testnet"
@@ -37,7 +38,7 @@ class Profile(StrEnum):
 
 
 class Unit(StrEnum):
-    """What a parameter holds. An amount is in the token's smallest unit."""
+    """The type of a deployment parameter in `plan.json`. An amount is in the token's smallest unit."""
 
     AMOUNT = "amount"
     NUMBER = "number"
@@ -47,7 +48,14 @@ class Unit(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PlannedContract:
-    """A contract to create. `code` is its creation code with the arguments, and `controllers` are contract names."""
+    """One contract that a deployment creates, and the address that it will have.
+
+    Attributes:
+        name: The name of the Solidity contract.
+        address: Its CREATE2 address.
+        code: Its creation code, followed by the constructor's arguments.
+        controllers: The names of the contracts that may call its restricted functions.
+    """
 
     name: str
     address: str
@@ -56,7 +64,10 @@ class PlannedContract:
 
 
 class Parameters:
-    """A profile with overrides, such as `Parameters("testnet", token=address, appeal_seconds=600)`."""
+    """The settings with which to deploy the contracts: a preset `profile`, and `overrides` of single values.
+
+    For example: `Parameters("testnet", token=address, appeal_seconds=600)`.
+    """
 
     def __init__(self, profile: str = Profile.DEVNET, /, **overrides: int | str) -> None:
         self.profile = profile
@@ -67,7 +78,7 @@ class Parameters:
 
     @classmethod
     def nearest(cls, values: Values, decimals: int = DECIMALS) -> Self:
-        """Return the profile that needs the fewest overrides to give these values."""
+        """Describe a deployment's parameter `values` as the preset profile with the fewest overrides to give them."""
         candidates = []
         for profile in Profile:
             usual = cls(profile).values(str(values["deployer"]), decimals)
@@ -76,11 +87,11 @@ class Parameters:
 
     @property
     def token(self) -> str:
-        """The address of the existing token, or "" if the deployment creates HYDRA. Raises HydraError."""
+        """The address of an existing ERC-20 to pay in, or "" if the deployment creates HYDRA. Raises HydraError."""
         return str(_parse("token", self.overrides.get("token", "")))
 
     def values(self, deployer: str, decimals: int = DECIMALS) -> dict[str, int | str]:
-        """Return every parameter.
+        """Return the value of every deployment parameter by name: the profile's defaults, with the overrides applied.
 
         Args:
             deployer: The account that deploys, which is also the default treasury and guardian.
@@ -88,7 +99,6 @@ class Parameters:
 
         Raises:
             HydraError: The profile or a name is unknown, or a value is invalid.
-            HydraError: An address is invalid.
         """
         if self.profile not in set(Profile):
             raise HydraError(f"unknown profile {self.profile!r}", expected=f"one of {', '.join(Profile)}")
@@ -100,24 +110,33 @@ class Parameters:
         for name, entry in _plan()["parameters"].items():
             default = entry.get(self.profile, deployer)
             if entry["unit"] == Unit.AMOUNT:
+                # Multiplying first keeps the result exact for amounts of less than one token.
                 default = default * 10**decimals // 10**DECIMALS
             values[name] = _parse(name, self.overrides.get(name, default))
         return values
 
 
 def parameter_names() -> list[str]:
+    """Return the names of all parameters with which this release deploys the contracts."""
     return list(_plan()["parameters"])
 
 
 def parse_values(untrusted: Values) -> dict[str, int | str]:
-    """Return a complete set of parameters in canonical form. Raises HydraError."""
+    """Validate the parameters from an untrusted deployment file, and return them in canonical form.
+
+    Raises:
+        HydraError: A parameter is missing, unknown or invalid.
+    """
     if untrusted.keys() != set(parameter_names()):
         raise HydraError("the deployment has other parameters than this release", remedy="use its release")
     return {name: _parse(name, untrusted[name]) for name in parameter_names()}
 
 
 def contracts_of(factory: str, values: Values) -> list[PlannedContract]:
-    """Return the contracts that `factory` creates for these parameters, in order."""
+    """Return the code and address of each contract that the contract at `factory` creates for the parameter `values`.
+
+    The contracts are in the order of their creation.
+    """
     unused = {"BlockhashBeacon" if values["drand_key"] else "DrandBeacon"}
     if values["token"]:
         unused.add(TOKEN)
@@ -137,7 +156,7 @@ def contracts_of(factory: str, values: Values) -> list[PlannedContract]:
 
 
 def addresses_of(factory: str, values: Values) -> dict[str, str]:
-    """Return the addresses of a deployment's token and contracts by name."""
+    """Compute the addresses of a deployment's token and contracts, by name, from its factory and parameter values."""
     created = {contract.name: contract.address for contract in contracts_of(factory, values)}
     return {TOKEN: str(values["token"])} | created
 

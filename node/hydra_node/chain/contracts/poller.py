@@ -1,8 +1,8 @@
-"""The one poller of a connection. Every task that follows the chain waits for it, and then reads the event store.
+"""Poll the chain for new events once for all tasks of a process. Each task waits for a poll, and then reads the store.
 
 Endpoints count requests, and a hosted network's single process answers all of its members. So no task has a timer of
-its own, and the requests do not depend on the number of tasks or jobs. The most urgent waiter sets the interval, and
-nothing is polled while nobody waits. The connection's own transactions start a poll at once.
+its own, and the number of requests does not depend on the number of tasks or jobs. The most urgent waiter sets the
+interval, and nothing is polled while nobody waits. The connection's own transactions start a poll at once.
 """
 
 import asyncio
@@ -28,23 +28,23 @@ WORKING_POLLS_PER_WINDOW = 30  # validators leave a tenth of a phase for their t
 
 
 class Urgency(Enum):
-    """How soon a task needs news."""
+    """How soon a task needs to learn of new events on the chain, which sets the interval between polls."""
 
     IDLE = auto()
-    """Whatever it waits for leaves at least one of the deployment's shortest windows to act."""
+    """Whatever the task waits for leaves at least the network's shortest voting window to react."""
     WORKING = auto()
-    """It has a seat, a vote or an unchecked result, or a person waits for it."""
+    """The task is training, voting or checking a result, or a person is waiting for it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Intervals:
-    """The seconds between polls at each urgency."""
+    """The seconds between polls of the chain while all tasks are `idle`, and while any task is `working`."""
 
     idle: float
     working: float
 
     def within(self, parameters: Values) -> Self:
-        """Return these intervals, shortened as far as the windows of a deployment with these parameters require."""
+        """Return these polling intervals, shortened to meet the deadlines of a deployment with these `parameters`."""
         min_window = int(parameters["min_window"])
         appeal_period = int(parameters["appeal_seconds"]) + int(parameters["appeal_windows"]) * min_window
         grace = int(parameters["grace_seconds"])  # which is all that a quorum must leave to the other voters
@@ -53,6 +53,7 @@ class Intervals:
         return type(self)(max(idle, FASTEST_SECONDS), max(working, FASTEST_SECONDS))
 
     def of(self, urgency: Urgency) -> float:
+        """Return the seconds between polls for a task with this `urgency`."""
         return self.idle if urgency is Urgency.IDLE else self.working
 
 
@@ -62,7 +63,10 @@ PUBLIC_INTERVALS = Intervals(idle=60.0, working=10.0)
 
 
 def intervals_of(deployment: Deployment, *, is_hosted: bool) -> Intervals:
-    """Return the intervals for a deployment. One that does not state its windows may have the shortest."""
+    """Return how often to poll a deployment's chain: often on a devnet or hosted network, and rarely on a public chain.
+
+    A deployment that does not state its deadlines may have the shortest, so it is polled like a devnet.
+    """
     is_devnet = deployment.chain_id in LOCAL_CHAINS and not is_hosted
     if is_devnet or deployment.origin is None:
         return DEVNET_INTERVALS
@@ -92,12 +96,15 @@ class _Demand:
 
 
 class Poller:
-    """Calls `poll` in a thread of its own, so that no other work can delay it. Thread-safe, and for any event loop.
+    """Polls the chain for new events on behalf of all tasks that wait for them, as often as the most urgent one needs.
+
+    The polls run in a thread of their own, so that no other work can delay them. The class is thread-safe, and serves
+    any event loop.
 
     Args:
-        poll: Reads the chain's news. Blocking.
+        poll: Reads the chain's new events into the event store. Blocking.
         intervals: The pauses between polls.
-        count_rollbacks: Returns how often a host has restored an older backup, as of the last poll.
+        count_rollbacks: Returns how often the network's host has restored an older backup, as of the last poll.
     """
 
     def __init__(
@@ -113,11 +120,11 @@ class Poller:
         self._is_running = False
 
     def subscribe(self) -> "Subscription":
-        """Return a reader of the polls for one task."""
+        """Return a subscription with which one task waits for successive polls of the chain."""
         return Subscription(self)
 
     def wake(self) -> None:
-        """Make the next poll due now, because the chain has changed."""
+        """Make the next poll of the chain due now, for example because one of this wallet's transactions was mined."""
         with self._changed:
             self._woken_at = time.monotonic()
             self._changed.notify()
@@ -178,7 +185,7 @@ class Poller:
 
 
 class Subscription:
-    """One task's place in the sequence of polls, so that it misses none that ends while it is busy."""
+    """Lets one task wait for the next poll of the chain, without missing a poll that ends while the task is busy."""
 
     def __init__(self, poller: Poller) -> None:
         self._poller = poller
@@ -186,19 +193,19 @@ class Subscription:
         self._rollbacks: int | None = None
 
     async def next(self, urgency: Urgency, *, tick: float | None = None) -> bool:
-        """Wait until the event store is newer than at the last call, and no older than the urgency allows.
+        """Wait until the chain has been polled since the previous call, and recently enough for `urgency`.
 
         Args:
-            urgency: How soon the caller needs news.
-            tick: Seconds after which to return anyway, for a task that also watches something other than the chain.
-                It sends no request, and does not apply before the first poll has ended.
+            urgency: How soon the caller needs to learn of new events.
+            tick: Seconds after which to return anyway, for a task that also watches something other than the chain. It
+                sends no request, and does not apply before the first poll has ended.
 
         Returns:
-            Whether there was a poll.
+            True after a poll, or False if `tick` has passed without one.
 
         Raises:
             HydraError: The poll has failed, typically with `RpcUnavailableError`. The next call waits for another.
-            HostRestoredError: What the caller has read from the event store since its first call may be undone.
+            HostRestoredError: The host has restored a backup, which may have undone events that the caller has read.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(tick if self._seen else None) as timeout:

@@ -1,4 +1,7 @@
-"""Contract state folded from events. Amounts are in wei and times in chain seconds."""
+"""Derive the state of the contracts from their events, so that reading it takes no request.
+
+Amounts are in wei, and times are in seconds on the chain's clock.
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -14,7 +17,7 @@ from hydra_node.chain.events.store import EventStore
 
 @dataclass(frozen=True, slots=True)
 class SubmissionSummary:
-    """A data submission."""
+    """A submission of data as the chain's events show it: its campaign, contributor, state and number of items."""
 
     job_id: int
     contributor: str
@@ -24,7 +27,13 @@ class SubmissionSummary:
 
 @dataclass(frozen=True, slots=True)
 class RoundSummary:
-    """A job's latest round. `appeal_end` is zero unless a committee's result is pending."""
+    """The state of the validators' latest vote on a job's pay.
+
+    Attributes:
+        stage: Whether validators are voting, the result can be appealed, or neither.
+        vote_id: The ID of the latest vote.
+        appeal_end: The chain time until which the proposed result can be appealed, or 0 if none is pending.
+    """
 
     stage: Stage = Stage.IDLE
     vote_id: int = 0
@@ -33,7 +42,18 @@ class RoundSummary:
 
 @dataclass(frozen=True, slots=True)
 class Projection:
-    """Contract state by job ID, or by submission or vote ID. `rewards` holds each job's latest final result."""
+    """A snapshot of the contracts' state, derived from their events.
+
+    Attributes:
+        jobs: The state of each campaign and training job, by job ID.
+        campaigns: The terms of each campaign, by job ID.
+        trainings: The terms of each training job, by job ID.
+        submissions: Each submission of data, by submission ID.
+        rounds: The state of each job's latest vote, by job ID.
+        vote_ends: The deadline of each vote, by vote ID.
+        rewards: Each job's latest final result, by job ID.
+        claimed: The wei that have been claimed, by job ID and account.
+    """
 
     jobs: dict[int, Job] = field(default_factory=dict)
     campaigns: dict[int, CampaignTerms] = field(default_factory=dict)
@@ -46,12 +66,12 @@ class Projection:
 
 
 def projection_of(history: EventStore) -> Projection:
-    """Return the state of all jobs as of the last refresh of `history`. Later refreshes do not change it."""
+    """Return a snapshot of all jobs, submissions and results, as of the last refresh of `history`. Do not change it."""
     return history.fold(_PROJECTION)
 
 
 def projection_of_job(history: EventStore, job_id: int) -> Projection:
-    """Return the part of `projection_of` that concerns one job, without reading the events of the others."""
+    """Return a snapshot of the contracts' state for one job. Unlike `projection_of`, it reads no other job's events."""
     state = history.fold(_JOB_PROJECTION, job_id=job_id)
     vote_id = state.rounds.get(job_id, RoundSummary()).vote_id
     rescheduled = history.latest(events.VoteRescheduled, vote_id=vote_id)  # which does not name its job
@@ -129,12 +149,12 @@ def _apply_to_round(state: Projection, event: ContractEvent) -> None:
 
 
 def running_jobs(history: EventStore) -> Mapping[int, events.JobOpened]:
-    """Return the opening of each campaign and training job that has not ended, by job ID, oldest first."""
+    """Return the `JobOpened` event of each campaign and training job that has not ended, by job ID, oldest first."""
     return {opened.job_id: opened for opened in history.unpaired(events.JobOpened, events.JobEnded)}
 
 
 def last_weight_changes(history: EventStore) -> Mapping[str, events.WeightChanged]:
-    """Return the last change of weight of everybody who has ever been a validator, by wallet."""
+    """Return the latest event that changed each validator's voting weight, by wallet, including former validators."""
     return history.fold(_WEIGHT_CHANGES)
 
 
@@ -148,7 +168,7 @@ _WEIGHT_CHANGES: Fold[dict[str, events.WeightChanged]] = Fold((events.WeightChan
 
 
 def validator_weights(history: EventStore) -> dict[str, int]:
-    """Return the matured stake of every validator that has any."""
+    """Return each validator's voting weight, which is its matured stake in wei, by wallet. Zeros are left out."""
     return {validator: last.weight for validator, last in last_weight_changes(history).items() if last.weight}
 
 

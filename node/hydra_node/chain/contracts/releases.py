@@ -1,4 +1,4 @@
-"""What this release can do with a deployment: everything, only get funds out, or nothing."""
+"""Decide what this release of Hydra can do with a network's contracts: everything, only withdraw funds, or nothing."""
 
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.deployment import Deployment
@@ -6,7 +6,11 @@ from hydra_node.system import release
 
 
 def is_of_this_release(deployment: Deployment) -> bool:
-    """Return whether this release's code leads to the deployment's addresses. Raises HydraError."""
+    """Return whether a deployment's contracts have this release's code, by recomputing their addresses from that code.
+
+    Raises:
+        HydraError: One of the deployment's parameters is invalid.
+    """
     origin = deployment.origin
     if origin is None or origin.parameters.keys() != set(plan.parameter_names()):
         return False
@@ -14,10 +18,13 @@ def is_of_this_release(deployment: Deployment) -> bool:
 
 
 def usable_deployment(deployment: Deployment, *, only_to_withdraw: bool = False) -> Deployment:
-    """Return the deployment as a client must see it. It `is_older` only if it must be limited to `chain.frozen_abi`.
+    """Check that this release of Hydra can use a deployment's contracts, and return the deployment to connect with.
+
+    Contracts of an older release are accepted `only_to_withdraw` funds. The result then has `is_older` set, which
+    limits a client to the functions in `chain.frozen_abi`.
 
     Raises:
-        OtherReleaseError: Its contracts are another release's, whose calls would revert without a reason.
+        OtherReleaseError: The contracts are another release's, whose calls would revert without a reason.
     """
     if deployment.origin is None and not deployment.is_older:  # nothing tells whose they are
         return deployment

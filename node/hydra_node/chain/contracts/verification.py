@@ -1,4 +1,4 @@
-"""Verification of a deployment that comes from an untrusted source, and what remains a matter of trust."""
+"""Verify that contracts from an untrusted source, such as a link, are genuine, and list what users must still trust."""
 
 from collections import Counter
 from itertools import pairwise
@@ -24,11 +24,11 @@ _DRAND_NETWORK = {"drand_key", "drand_genesis", "drand_period"}
 
 
 def verify(rpc: Rpc, deployment: Deployment) -> None:
-    """Check a deployment's contracts, as `verify_contracts` does, and that its windows suit the chain.
+    """Check that a deployment's contracts are genuine, and that their voting windows are long enough for the chain.
 
     Raises:
         WrongChainError: The endpoint serves another chain.
-        InvalidDeploymentError: A contract is not genuine, events would be hidden, or the windows are too short.
+        InvalidDeploymentError: A contract is not genuine, events would be hidden, or the voting windows are too short.
     """
     verify_contracts(rpc, deployment)
     origin = _origin_of(deployment)
@@ -37,9 +37,11 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
 
 
 def verify_contracts(rpc: Rpc, deployment: Deployment) -> None:
-    """Check that this release's code created the contracts, that only they control each other, and their first block.
+    """Check that a deployment's contracts have this release's code, and that nobody else controls them.
 
-    The addresses prove the creation code and its arguments. The endpoint is trusted to report the controllers.
+    The addresses prove the creation code and its arguments. The endpoint is trusted to report each contract's
+    controllers, which are the only callers of its restricted functions. The deployment's first block must also be early
+    enough that no event is missed.
 
     Raises:
         WrongChainError: The endpoint serves another chain.
@@ -73,10 +75,10 @@ def verify_contracts(rpc: Rpc, deployment: Deployment) -> None:
 
 
 def check_operator(rpc: Rpc, values: plan.Values) -> None:
-    """Raise InvalidDeploymentError if a deployment's parameters name an operator, unless a host serves the chain.
+    """Raise InvalidDeploymentError if the parameters name an operator, who can cancel any job, on a non-hosted network.
 
     The members of a hosted network trust its host with everything anyway. The chain's ID does not tell whether there is
-    a host, since a link can name any.
+    a host, since a link can name any ID.
     """
     if values["operator"] != ZERO_ADDRESS and rpc.host_key is None:
         raise InvalidDeploymentError(
@@ -87,12 +89,16 @@ def check_operator(rpc: Rpc, values: plan.Values) -> None:
 
 
 def check_window(rpc: Rpc, window: int) -> None:
-    """Raise InvalidDeploymentError if nobody could vote in time, since voters wait until the last phase is final."""
+    """Raise InvalidDeploymentError if a voting window of `window` seconds is too short for this chain's finality.
+
+    Voters wait until the previous phase of a vote is final, so the window must be at least twice that wait.
+    """
     depth = finality_depth(rpc.chain_id)
     latest = rpc.w3.eth.block_number
     if not depth or latest < _SAMPLED_BLOCKS:
         return
     times = [rpc.w3.eth.get_block(latest - age)["timestamp"] for age in range(_SAMPLED_BLOCKS)]
+    # The median ignores a single long gap between blocks, which would make a fast chain look slow.
     seconds = depth * median_low(later - earlier for later, earlier in pairwise(times))
     if window < 2 * seconds:
         raise InvalidDeploymentError(
@@ -102,7 +108,7 @@ def check_window(rpc: Rpc, window: int) -> None:
 
 
 def trusted_parties(client: ChainClient) -> list[str]:
-    """Return a sentence for each party or choice on which a user of a verified deployment still depends."""
+    """Return a phrase for each party that a user of a verified network must still trust, such as the token's issuer."""
     values = plan.parse_values(_origin_of(client.deployment).parameters)
     decimals = client.currency.decimals
     deployer = str(values["deployer"])

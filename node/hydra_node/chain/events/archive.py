@@ -1,4 +1,4 @@
-"""The events that no reorg will replace, which stay in the event store's file until a query asks for them.
+"""Query the old events, which no reorganization will replace, directly in the event store's SQLite file.
 
 A network's past has hundreds of thousands of events, of which a node needs a few hundred. SQLite indexes the topics of
 the raw logs, so a query decodes only its own matches. Neither the time to start nor the memory depends on the rest.
@@ -50,11 +50,12 @@ class _Filter:
 
 @dataclass(frozen=True, slots=True)
 class Archive:
-    """The stored events up to and including `last_block`.
+    """Reads old contract events from the event store's SQLite file on demand, so that they need not be kept in memory.
 
     Attributes:
-        reading: Lends a connection to the file.
-        decode: Returns a log's event, or None if it has no binding.
+        last_block: The last block whose events are read from the file. Later events are in memory.
+        reading: Returns a context manager that lends a connection to the file.
+        decode: Returns a raw log's event, or None if Hydra has no class for that event.
     """
 
     last_block: int
@@ -62,13 +63,16 @@ class Archive:
     decode: Callable[[LogRecord], ContractEvent | None]
 
     def all(self, first_block: int) -> Iterator[ContractEvent]:
-        """Yield all events from a block on, in chain order."""
+        """Yield all archived events from the block `first_block` on, in chain order."""
         return self._read(_Filter(), first_block, self.last_block)
 
     def matching(
         self, kind: type[ContractEvent], values: Mapping[str, Hashable], blocks: range, *, newest_first: bool = False
     ) -> Iterator[ContractEvent]:
-        """Yield the events of some blocks that have these values, in chain order or in its reverse."""
+        """Yield the archived events of one `kind` in a range of `blocks` whose fields have these `values`.
+
+        They come in chain order, or in its reverse with `newest_first`.
+        """
         last = min(blocks.stop - 1, self.last_block)
         if blocks.start > last:
             return
@@ -77,7 +81,10 @@ class Archive:
                 yield event
 
     def job_ids(self, kind: type[JobEvent], values: Mapping[str, Hashable]) -> list[int]:
-        """Return the job of each event that has these values. If all are in topics, nothing is decoded."""
+        """Return the job ID of each archived event of one `kind` whose fields have these `values`.
+
+        If all of those fields are indexed, no event is decoded.
+        """
         layout = layout_of(kind)
         if not values.keys() <= layout.topics.keys():
             return [cast(JobEvent, event).job_id for event in self.matching(kind, values, range(sys.maxsize))]
@@ -90,7 +97,10 @@ class Archive:
             return [int(log["job_id"], 16) for log in logs if wanted.items() <= log.items()]
 
     def unpaired(self, opening: type[ContractEvent], closing: type[ContractEvent]) -> list[ContractEvent]:
-        """Return the `opening` events whose first field, such as a job's ID, is that of no `closing` event."""
+        """Return the archived `opening` events that no `closing` event matches, such as those of running jobs.
+
+        Two events match if their first indexed field, such as a job's ID, is equal.
+        """
         # The unary plus keeps SQLite from using the outer table's index for the inner comparison.
         condition = f"""{_key(0)} = ? AND NOT EXISTS (
             SELECT 1 FROM logs AS later INDEXED BY by_topic_1

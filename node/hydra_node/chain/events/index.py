@@ -1,13 +1,15 @@
-"""A deployment's events, and the queries from which every role derives its view of the chain.
+"""Query the contracts' events, from which every role derives its view of the chain.
 
-Anybody can add events for gas alone, and they stay for ever. Code that runs at every poll or request must therefore
-not walk through them. It has three queries:
+Anybody can add events for the price of gas, and they stay forever. Code that runs at every poll or request must
+therefore not walk through them all. It has three queries:
 
 - `find` costs as much as it returns. Use it where a contract or a fee limits the number of matches.
 - `latest` is a binary search.
-- `fold` continues from a state that it has saved, with only the events that have come since.
+- `fold` reduces events to a state. It continues from a state that it has saved, with only the events that have come
+  since.
 
-A reorg replaces a suffix of the events, and drops the saved states that depend on it. No caller has to undo anything.
+A reorganization replaces a suffix of the events, and drops the saved states that depend on it. No caller has to undo
+anything.
 
 Only the recent events are in memory. A query reads its older matches from the `Archive`, and caches them.
 """
@@ -42,15 +44,17 @@ _Table = dict[tuple[Hashable, ...], list[int]]  # ascending offsets of events, b
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fold(Generic[S]):
-    """A rule that derives state from events. Define it once, as a constant: its identity names the saved states.
+    """A rule that reduces contract events to a state, such as a total, which `EventIndex.fold` updates incrementally.
+
+    Define each rule once, as a constant, because the saved states are keyed by its identity.
 
     Attributes:
         kinds: The events that can change the state.
         initial: The state before the first event.
         advance: Takes a state, one or more events that follow it, and the arguments of `EventIndex.fold`, and returns
             the new state. Threads share states, so it must not change the old one. Nodes poll at different times, so
-            its result must not depend on how the events are divided into calls. It may query the index, but only
-            for what came `before` one of its events.
+            its result must not depend on how the events are divided into calls. It may query the index, but only for
+            what came `before` one of its events.
     """
 
     kinds: tuple[type[ContractEvent], ...]
@@ -59,7 +63,7 @@ class Fold(Generic[S]):
 
 
 class EventIndex:
-    """A deployment's events in chain order. Thread-safe, and no query waits for the network."""
+    """A searchable collection of the contracts' events, in chain order. Thread-safe; no query waits for the network."""
 
     def __init__(self) -> None:
         self._index_lock = threading.RLock()  # reentrant, because a fold may query
@@ -76,11 +80,11 @@ class EventIndex:
 
     @property
     def changes(self) -> int:
-        """A number that grows whenever events are added or removed."""
+        """A counter that grows whenever events are added or removed. Compare two readings to detect new events."""
         return self._changes
 
     def all(self, first_block: int = 0) -> list[ContractEvent]:
-        """Return all events from a block on. This is for reports, and too slow for a poll."""
+        """Return all contract events from the block `first_block` on. This is for reports, and too slow for a poll."""
         with self._index_lock:
             archived = self._archive.all(first_block) if self._archive else ()
             return [*archived, *self._events[self._offset_of(first_block) :]]
@@ -106,12 +110,18 @@ class EventIndex:
     def latest(
         self, kind: type[E], /, *, before: ContractEvent | None = None, final: bool = False, **values: Hashable
     ) -> E | None:
-        """Return the last event that `find` would, or the last one `before` another event. None if there is none."""
+        """Return the most recent event of one `kind` whose fields have these `values`, or None if there is none.
+
+        With `before`, only earlier events count. With `final`, only those in final blocks count.
+        """
         with self._index_lock:
             return cast(E | None, self._latest(kind, values, self._end(before, final)))
 
     def job_ids(self, kind: type[JobEvent], /, **values: Hashable) -> list[int]:
-        """Return the job of each event that `find` would, in any order. It suits thousands of a wallet's past jobs."""
+        """Return the job ID of each event of one `kind` whose fields have these `values`, in any order.
+
+        This is faster than `find` for thousands of old events, such as those of a wallet's past jobs.
+        """
         with self._index_lock:
             recent = [cast(JobEvent, event).job_id for event in self._recent(kind, values, _START, _END)]
             query = ("jobs", kind, frozenset(values.items()))
@@ -133,13 +143,15 @@ class EventIndex:
         final: bool = False,
         **values: Hashable,
     ) -> S:
-        """Return the state after the matching events. It is shared with other callers, so do not change it.
+        """Reduce the matching events to a state by a `rule`, reusing the state that an earlier call computed.
+
+        The result is shared with other callers, so do not change it.
 
         Args:
             rule: How events change the state.
             *args: Further arguments of `rule.advance`.
             before: An event at which to stop, without including it.
-            final: Whether to include only finalized events.
+            final: Whether to include only events in final blocks.
             **values: Required values of fields that all of `rule.kinds` have.
 
         Raises:
@@ -157,6 +169,7 @@ class EventIndex:
                 self._states[query] = LRUCache(SAVED_STATES)
             self._used.add(query)
             saved = self._states[query]
+            # Continue from the newest saved state that includes no event beyond the end of this query.
             reached = max((position for position in saved if position <= last), default=_START)
             state: S = saved.get(reached, rule.initial)
             if reached < last:
@@ -168,13 +181,19 @@ class EventIndex:
             return state
 
     def replace_all(self, archive: Archive | None, events: Sequence[ContractEvent], final_block: int) -> None:
-        """Forget everything, and continue with an archive and the events after it. Queries see all of it or none."""
+        """Atomically replace all events and cached states with an `archive` of old events and the newer `events`.
+
+        `final_block` is the number of the last block that no reorganization can replace.
+        """
         with self._index_lock:
             self._states.clear()
             self._begin_after(archive, events, final_block)
 
     def extend_archive(self, archive: Archive) -> None:
-        """Drop the events that a longer archive has from memory, and the states that nobody asks for any more."""
+        """Switch to an `archive` on disk that covers more blocks, and drop the events that it has from memory.
+
+        The cached states that no query has used since the previous switch are dropped too.
+        """
         with self._index_lock:
             self._states = {query: saved for query, saved in self._states.items() if query in self._used}
             self._begin_after(archive, self._events[self._offset_of(archive.last_block + 1) :], self._final_block)
@@ -189,9 +208,14 @@ class EventIndex:
         self.replace_from(0, events, final_block)
 
     def replace_from(self, first_block: int, events: Sequence[ContractEvent], final_block: int) -> None:
-        """Replace the events from a block after the archive on, and note the last final block, all at once."""
+        """Atomically replace the events from the block `first_block` on with `events`, after new blocks or a reorg.
+
+        `first_block` must lie after the archive. `final_block` is the number of the last block that is final.
+        """
         with self._index_lock:
             start = self._offset_of(first_block)
+            # A refresh reads recent blocks again, and usually finds the same events. Keeping those keeps the states
+            # that were folded from them.
             unchanged = 0
             for old, new in zip(self._events[start:], events, strict=False):
                 if old is not new and old != new:

@@ -1,4 +1,4 @@
-"""Where an event's fields are in its log: the indexed ones in topics, and the others in the data."""
+"""Decode raw Ethereum logs, which hold an event's indexed fields in their topics and the other fields in their data."""
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
@@ -18,13 +18,13 @@ _SINGLE_WORDS = ("address", "bool", "bytes32", "uint")
 
 @dataclass(frozen=True, slots=True)
 class EventLayout:
-    """The layout of one kind of event.
+    """How the fields of one kind of Solidity event are laid out in its raw logs.
 
     Attributes:
-        kind: Its class in the bindings, if it has one.
-        signature: The first topic of its logs.
-        topics: The ABI parameters of the later topics, by field name.
-        data: The ABI parameters of the data, by field name.
+        kind: The event's class in `chain.bindings.events`, or None if it has none.
+        signature: The first topic of its logs, which identifies the event.
+        topics: The ABI entries of the indexed fields, which fill the later topics, by field name.
+        data: The ABI entries of the other fields, by field name.
     """
 
     kind: type[ContractEvent] | None
@@ -33,13 +33,19 @@ class EventLayout:
     data: dict[str, Any]
 
     def decode(self, topics: Sequence[bytes], data: bytes) -> dict[str, Any]:
-        """Return a log's fields, given the topics after its signature. Raises ValueError or DecodingError."""
+        """Decode a raw log into the event's fields by name, given the `topics` after its signature, and its `data`.
+
+        Raises ValueError or DecodingError if the log does not fit the layout.
+        """
         if len(topics) != len(self.topics):
             raise ValueError("the log has another number of topics")
         return _decode(self.topics, b"".join(topics)) | _decode(self.data, data)
 
     def word_of(self, field: str, value: Hashable) -> str | None:
-        """Return the 64 hex digits that a log contains if its field has this value, or None if that is not known."""
+        """Return the 64 hex digits that a raw log contains if its `field` has this `value`, for a text search.
+
+        The result is None unless the field takes exactly one ABI word, as an address or a number does.
+        """
         param = self.topics.get(field) or self.data.get(field)
         if param is None or not param["type"].startswith(_SINGLE_WORDS) or param["type"].endswith("]"):
             return None
@@ -58,7 +64,7 @@ def _decode(params: dict[str, Any], encoded: bytes) -> dict[str, Any]:
 
 @cache
 def layouts_in(contract: str) -> dict[bytes, EventLayout]:
-    """Return the layouts of a contract's events by signature."""
+    """Return how each event of the named contract is laid out in raw logs, keyed by the event's first topic."""
     layouts = {}
     for abi in artifacts.load(contract).entries("event"):
         params = {artifacts.field_name(param["name"]): param for param in abi["inputs"]}
@@ -75,5 +81,5 @@ def _layouts_by_kind() -> dict[type[ContractEvent] | None, EventLayout]:
 
 
 def layout_of(kind: type[ContractEvent]) -> EventLayout:
-    """Return the layout of a class of `chain.bindings.events`."""
+    """Return how the fields of an event class from `chain.bindings.events` are laid out in its raw logs."""
     return _layouts_by_kind()[kind]

@@ -1,14 +1,15 @@
-"""Fetching and decoding of a deployment's event logs, with evidence that none is missing.
+"""Download and decode the contracts' event logs, with evidence that none is missing.
 
-A node that lacks the end of a range may answer for the blocks that it has, without an error. The query therefore also
-asks for a *witness*: the last log of the range, from whichever contract, found through headers and receipts. An answer
-that contains the witness comes from a node that has the whole range on the same fork, and was not cut short.
+A node that lacks the end of a range of blocks may answer for the blocks that it has, without an error. The query
+therefore also asks for a *witness*: the last log of the range, from whichever contract, found through headers and
+receipts. An answer that contains the witness comes from a node that has the whole range on the same fork, and was not
+cut short.
 
 Two answers must also agree, since a node's index can have gaps. For an old range that is all the evidence: a witness
 brings all other logs of its contract with it, which is too much for a long history.
 
-Anyone can fill a block with more logs than an endpoint returns at once. So if no answer for a single block contains
-its witness, the block is read from its receipts.
+Anyone can fill a block with more logs than an endpoint returns at once. So if no answer for a single block contains its
+witness, the block is read from its receipts.
 """
 
 import contextlib
@@ -32,7 +33,7 @@ from hydra_node.chain.rpc.schema import time_at, to_int
 from hydra_node.errors import HydraError
 
 RECENT_BLOCKS = 1_024
-"""How far below the head a range needs a witness."""
+"""How many blocks below the latest one a range of logs counts as recent, and so must be shown to be complete."""
 _CACHED_BLOCKS = 256
 _QUERIES_BEFORE_RECEIPTS = 3  # which cost a request for each transaction
 
@@ -40,11 +41,14 @@ Log = Mapping[str, Any]
 
 
 class RangeFailedError(NoResponseError):
-    """A range was refused or answered in part. A shorter one may succeed."""
+    """A node refused a request for the logs of a range of blocks, or answered in part. A shorter range may work."""
 
 
 class RangeReader:
-    """A reader of the logs of `addresses` in inclusive block ranges. Its methods raise `NoResponseError`."""
+    """Downloads the raw logs of the contracts at `addresses` in a range of blocks, with three levels of assurance.
+
+    Ranges include both ends. Every method may raise `NoResponseError`.
+    """
 
     def __init__(self, rpc: Rpc, addresses: Sequence[str]) -> None:
         self._rpc = rpc
@@ -52,7 +56,10 @@ class RangeReader:
         self._summary = lru_cache(_CACHED_BLOCKS)(self._fetch_summary)
 
     def once(self, first: int, last: int, also: Sequence[str] = ()) -> list[Log]:
-        """Return one node's answer in chain order, with the logs of the addresses in `also`."""
+        """Return the logs of the blocks `first` to `last` from one request, which a faulty node may answer in part.
+
+        The logs are in chain order, and include those of the further contract addresses in `also`.
+        """
         query = {"address": sorted({*self._addresses, *also}), "fromBlock": hex(first), "toBlock": hex(last)}
         try:
             answer = self._rpc.request("eth_getLogs", query)
@@ -61,19 +68,23 @@ class RangeReader:
                 raise  # the connection has already retried it
             raise RangeFailedError(error.what) from None
         logs = {_identity(log): log for log in answer if not log.get("removed")}
+        # Two logs at one position with different block hashes mean that the node answered during a reorganization.
         if len({identity[:2] for identity in logs}) < len(logs):
             raise RangeFailedError(f"the logs of blocks {first} to {last} come from two forks")
         return [logs[identity] for identity in sorted(logs)]
 
     def twice(self, first: int, last: int, also: Sequence[str] = ()) -> list[Log]:
-        """Return the logs on which two answers agree."""
+        """Request the logs of the blocks `first` to `last` twice, and return them if both answers agree."""
         logs = self.once(first, last, also)
         if list(map(_identity, logs)) != list(map(_identity, self.once(first, last, also))):
             raise RangeFailedError(f"nodes disagree about the logs of blocks {first} to {last}")
         return logs
 
     def witnessed(self, first: int, last: int) -> list[Log]:
-        """Return the logs of an answer that contained the range's last log."""
+        """Return the logs of the blocks `first` to `last`, after checking that a lagging node has not cut them short.
+
+        The answer must contain the range's very last log, which is found independently through transaction receipts.
+        """
         witness = self._find_witness(first, last)
         if witness is None:
             return self.once(first, last)
@@ -150,12 +161,12 @@ _ERC20 = "HydraToken"
 
 
 class BlockReplacedError(NoResponseError):
-    """A reorg removed a block while it was being read, or the node that was asked does not have it yet."""
+    """A block could not be read, because a reorganization removed it or the node does not have it yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogRecord:
-    """An undecoded log, as raw JSON or from a web3.py receipt, with its block's timestamp."""
+    """An undecoded contract log, as `raw` JSON or from a web3.py receipt, with the `timestamp` of its block."""
 
     raw: Mapping[str, Any]
     timestamp: int
@@ -163,7 +174,7 @@ class LogRecord:
 
 @dataclass(frozen=True, slots=True)
 class LogRange:
-    """All logs of blocks `first` to `last` inclusive, in chain order."""
+    """All of the contracts' undecoded logs in the blocks `first` to `last` inclusive, in chain order."""
 
     first: int
     last: int
@@ -171,9 +182,14 @@ class LogRange:
 
 
 class LatestBlock(NamedTuple):
-    """The latest block, with the chain time as its `timestamp`.
+    """The header of a chain's latest block, as far as the event store needs it.
 
-    Hashes are in hex, and `may_have_logs` is false only if the block's header rules logs out.
+    Attributes:
+        number: The block's number.
+        hash: Its hash, in hex.
+        timestamp: The current chain time. On a hosted network, that can be later than the block itself.
+        parent: The hash of its parent, in hex.
+        may_have_logs: False only if the block's Bloom filter shows that it has no logs.
     """
 
     number: int
@@ -184,9 +200,13 @@ class LatestBlock(NamedTuple):
 
 
 class LogDecoder:
-    """Turns raw logs into the bindings' events, given the contracts' addresses by name.
+    """Turns the raw logs of a network's contracts into the event classes of `chain.bindings.events`.
 
-    With `only_frozen`, it skips all but the events of `chain.frozen_abi`.
+    Args:
+        rpc: The connection from which the timestamps of blocks are read.
+        addresses: The contracts' addresses, by name. Logs of other addresses are ignored.
+        only_frozen: Whether to skip all events but those in `chain.frozen_abi`. An older release may mean something
+            else by the others.
     """
 
     def __init__(self, rpc: Rpc, addresses: Mapping[str, str], *, only_frozen: bool = False) -> None:
@@ -202,7 +222,7 @@ class LogDecoder:
         return block["timestamp"]
 
     def records(self, logs: Iterable[Mapping[str, Any]]) -> list[LogRecord]:
-        """Keep only the deployment's logs and add their timestamps. Raises `BlockReplacedError`."""
+        """Return the raw `logs` of Hydra's contracts, each with its timestamp. Raises `BlockReplacedError`."""
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
         return [LogRecord(log, self._timestamp(log)) for log in ours]
 
@@ -211,11 +231,15 @@ class LogDecoder:
         return stated or self.time_of(_to_bytes(log["blockHash"]))
 
     def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[ContractEvent]:
-        """Return the deployment's events in `logs`. Raises `HydraError`, `BlockReplacedError`."""
+        """Decode the raw `logs` of Hydra's contracts into events. Raises `HydraError`, `BlockReplacedError`."""
         return list(filter(None, map(self.event, self.records(logs))))
 
     def event(self, record: LogRecord) -> ContractEvent | None:
-        """Decode one log, or return None for an event that has no binding. Raises `HydraError`."""
+        """Decode one raw log into its event, or return None if Hydra has no class for that event.
+
+        Raises:
+            HydraError: The log does not match its contract's ABI.
+        """
         log = record.raw
         contract = self._contracts[str(log["address"]).lower()]
         topics = [_to_bytes(topic) for topic in log["topics"]]
@@ -245,7 +269,11 @@ class LogDecoder:
 
 
 class EventLog:
-    """A paginated `eth_getLogs` reader. The range shrinks after any failure, and grows back to `chunk`."""
+    """Downloads the logs of a network's contracts with `eth_getLogs`, in ranges of blocks that the endpoint can serve.
+
+    The range is halved after any failure, and grows back to `chunk` blocks. The token's own logs are included only
+    `with_transfers`.
+    """
 
     def __init__(
         self, rpc: Rpc, deployment: Deployment, *, chunk: int = CHUNK_BLOCKS, with_transfers: bool = False
@@ -260,7 +288,7 @@ class EventLog:
         self._max_chunk = self._chunk = chunk
 
     def tip(self) -> LatestBlock:
-        """Return the latest block."""
+        """Request the header of the chain's latest block, with the current chain time."""
         block = self._rpc.request("eth_getBlockByNumber", "latest", False)
         number, timestamp = to_int(block["number"]), time_at(block)
         return LatestBlock(
@@ -268,7 +296,10 @@ class EventLog:
         )
 
     def glance(self, first: int, last: int) -> list[LogRecord] | None:
-        """Return one node's answer for a range, which may be incomplete, or None if it takes more than one request."""
+        """Return the logs of the blocks `first` to `last` from one request, without checking that they are complete.
+
+        The result is None if the request fails, or if the range is too long for one request.
+        """
         if last - first >= self._chunk:
             return None
         try:
@@ -277,19 +308,24 @@ class EventLog:
             return None
 
     def block_hash(self, number: int) -> str | None:
-        """Return a block's hex hash, or None if it is beyond the head."""
+        """Request the hash of the block with this `number`, in hex. Return None if the chain has no such block yet."""
         block = self._rpc.find_block(number)
         return None if block is None else block["hash"].to_0x_hex()
 
     def event(self, record: LogRecord) -> ContractEvent | None:
+        """Decode one raw log into its event, or return None if Hydra has no class for that event."""
         return self._decoder.event(record)
 
     def observe(self, block: int) -> None:
-        """Make later reads at least as new as a block that another process has stored."""
+        """Refuse later answers from nodes that have not reached the block number `block`, seen by another process."""
         self._rpc.observe(block)
 
     def batches(self, from_block: int, head: int) -> Iterator[LogRange]:
-        """Yield all logs from a block up to and including `head`, in batches. Raises `RpcUnavailableError`."""
+        """Download all logs from the block `from_block` up to and including the block `head`, and yield them in ranges.
+
+        Raises:
+            RpcUnavailableError: No endpoint gave a complete answer in time.
+        """
         start = max(from_block, self.first)
         began = time.monotonic()
         while start <= head:
@@ -317,6 +353,8 @@ class EventLog:
                     raise
                 self._chunk = (end - start + 1) // 2
             else:
+                # Each provider has its own limit on a range, and its own error for it. So the limit is found by trial:
+                # halve after a failure, and grow by a quarter after a success.
                 longer = (end - start + 1) * 5 // 4 + 1
                 self._chunk = min(self._max_chunk, max(self._chunk, longer))
                 return LogRange(start, end, self._decoder.records(logs))

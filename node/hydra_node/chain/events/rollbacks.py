@@ -21,7 +21,7 @@ SCHEMA = "CREATE TABLE IF NOT EXISTS rollbacks (lost_hash TEXT PRIMARY KEY, kept
 
 
 class Rollback(NamedTuple):
-    """One restore of an older backup, as this machine has seen it.
+    """A record that the network's host has restored an older backup, and so undone the blocks after that backup.
 
     Attributes:
         lost_hash: The hash of the first lost block that had an event. It identifies the rollback.
@@ -35,7 +35,7 @@ class Rollback(NamedTuple):
 
 
 class HostRestoredError(HydraError):
-    """The host has restored an older backup while this work was under way, so the work must begin again."""
+    """The network's host restored an older backup while an operation was under way, which must begin again."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -45,11 +45,13 @@ class HostRestoredError(HydraError):
 
 
 def record_if_rolled_back(db: sqlite3.Connection, hash_of: Callable[[int], str | None], verified_block: int) -> None:
-    """Record a rollback if the chain no longer has the latest stored event. This must precede replacing that event.
+    """Record that the host has restored a backup, if the chain no longer has the block of the latest stored event.
+
+    This must be called before that event is replaced in the store.
 
     Args:
         db: The event store's database.
-        hash_of: Returns the hash of the chain's block with a number, or None beyond the head.
+        hash_of: Returns the hash of the chain's block with a number, or None if there is no such block.
         verified_block: A block that is known to be still on the chain, or -1. Earlier events need no request.
     """
     query = "SELECT DISTINCT block, json_extract(raw, '$.blockHash') FROM logs WHERE block > ? ORDER BY block"
@@ -70,5 +72,5 @@ def record_if_rolled_back(db: sqlite3.Connection, hash_of: Callable[[int], str |
 
 
 def read(db: sqlite3.Connection) -> tuple[Rollback, ...]:
-    """Return the recorded rollbacks, oldest first."""
+    """Return every restore of an older backup by the host that the event store `db` has recorded, oldest first."""
     return tuple(Rollback(*row) for row in db.execute("SELECT * FROM rollbacks ORDER BY rowid"))

@@ -1,11 +1,12 @@
-"""A persistent, reorg-aware cache of a deployment's events.
+"""Keep a persistent local copy of the contracts' events, and follow the chain through reorganizations.
 
-SQLite stores raw logs, which are decoded when they are needed. The processes on a machine share one file per
+SQLite stores raw logs, which are decoded when they are needed. The processes on a machine share one file for each
 deployment, and each resumes where the last one stopped, even after a crash.
 
-To detect reorgs, the store records the hash of an anchor block at least `depth` blocks below the head. The blocks
-above the anchor are read again after a reorg, and before the anchor passes them. If the anchor itself is replaced, the
-store resyncs from the start. The blocks up to the anchor therefore do not change, and form the `Archive`.
+To detect reorganizations, the store records the hash of an *anchor* block, which lies at least `depth` blocks below the
+latest one. The blocks above the anchor are read again after a reorganization, and before the anchor passes them. If the
+anchor itself is replaced, the store reads everything again. The blocks up to the anchor therefore do not change, and
+form the `Archive`.
 """
 
 import json
@@ -53,7 +54,7 @@ _logger = logging.getLogger(__name__)
 
 
 class DamagedStoreError(HydraError):
-    """The event store's file is damaged. The next refresh or poll replaces it."""
+    """The local file that caches the chain's events is damaged. The next refresh or poll rebuilds it from the chain."""
 
 
 class _Health(Enum):
@@ -73,15 +74,18 @@ class _Progress:
 
 
 class EventStore(EventIndex):
-    """All events of a deployment, as of the last `refresh` or `poll`. Thread-safe; processes may share the file.
+    """A local, searchable copy of all events of a network's contracts, as of the last `refresh` or `poll`.
+
+    The class is thread-safe, and several processes may share its file.
 
     Args:
-        log: Source of logs.
-        path: SQLite file, or None to keep all events in memory.
-        finality: Confirmations after which a block is final. If zero (development chains), a lower head is a rollback
-            and removes events; otherwise it is treated as a lagging node.
-        depth: Minimum number of recent blocks that stay above the anchor.
-        may_lag: Whether a lower head is a lagging node even if `finality` is zero.
+        log: The source of logs.
+        path: The SQLite file, or None to keep all events in memory.
+        finality: The number of further blocks after which a block is final. If it is zero, as on development chains, a
+            latest block with a lower number means that the chain was rolled back, and removes events. Otherwise it is
+            taken for the answer of a lagging node.
+        depth: The minimum number of recent blocks that are read again after a reorganization.
+        may_lag: Whether a lower latest block means a lagging node even if `finality` is zero.
         is_hosted: Whether the chain is a host's, on which a replaced block means that a backup was restored.
 
     Attributes:
@@ -120,23 +124,24 @@ class EventStore(EventIndex):
         self.rollbacks: tuple[rollbacks.Rollback, ...] = ()
 
     def close(self) -> None:
-        """Close the database."""
+        """Close the SQLite file in which the events are cached."""
         with self._lock, self._index_lock:
             self._db.close()
             if self._reader:
                 self._reader.close()
 
     def refresh(self) -> None:
-        """Sync to the latest block, with evidence that no event is missing.
+        """Download the chain's new events up to its latest block, and verify that none is missing. Blocking.
 
         Errors of `EventLog.batches` propagate without losing or duplicating events.
         """
         self._update(may_skim=False)
 
     def poll(self) -> None:
-        """Like `refresh`, but usually in two requests, at the price that a lagging node can delay the newest events.
+        """Download the chain's new events with fewer requests than `refresh`, perhaps missing the newest. Blocking.
 
-        The events never have a gap. Whoever risks money on the absence of an event must call `refresh`.
+        A lagging node can delay the newest events, though the stored ones never have a gap. Whoever risks money on the
+        absence of an event must call `refresh`.
         """
         self._update(may_skim=True)
 
@@ -250,7 +255,7 @@ class EventStore(EventIndex):
         return -1
 
     def _latest_block(self) -> LatestBlock:
-        """Return the head. A stale reply must not pass for a rollback, which removes events."""
+        """Return the latest block. A stale reply must not pass for a rollback, which removes events."""
         synced = self._progress().next - 1
         self._log.observe(synced)
         tip = self._log.tip()
@@ -284,7 +289,7 @@ class EventStore(EventIndex):
 
     def _replace(self, batch: LogRange, load_from: int | None) -> None:
         """Overwrite the batch's block range, and load the blocks `load_from` on before another process changes them."""
-        # On a development chain, blocks beyond the head were rolled back.
+        # On a development chain, stored blocks beyond the latest one were rolled back.
         to_the_end = not self._may_lag and batch.last == self._head
         bounds = (batch.first, math.inf if to_the_end else batch.last)
         rows = [_row(record) for record in batch.records]

@@ -1,4 +1,9 @@
-"""A reliable connection over unreliable endpoints. Start reading at `client`. Imports nothing about contracts.
+"""A reliable JSON-RPC connection to a chain, over endpoints that may fail or lag. It knows nothing about contracts.
 
-A request passes through `provider` (failover and lag) and `transport` (HTTP), and `outages` repeats it.
+Start at `client`. A request passes through `provider`, which fails over between endpoints and detects lag, and then
+through `transport`, which sends it over HTTP. `retry` repeats it during an outage, `schema` validates the answer, and
+`errors` says what went wrong. `clock` reads the chain's time.
+
+A hosted network is reached differently: `hosted_url` parses its URL, `host_connection` replaces HTTP with TLS to the
+host's key, and `greeting` has the messages that admit a member.
 """

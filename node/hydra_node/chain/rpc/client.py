@@ -16,22 +16,23 @@ RETRY_SECONDS = 30.0
 
 
 class Rpc:
-    """A thread-safe web3.py connection with retries and endpoint failover.
+    """A thread-safe JSON-RPC connection to an Ethereum chain, which retries requests and fails over between endpoints.
 
-    Once the chain is known not to be a development chain, reads never go back in time; see `Freshness`.
+    Once the chain is known not to be a development chain, reads never go back in time; see `MonotonicReads`.
 
     Args:
         url: One HTTP(S) URL, or several separated by commas in order of preference, or a hosted network's URL.
-        chain_id: Expected chain ID, verified when `chain_id` is first read. Failover skips endpoints of other chains.
-        retry_timeout: Total seconds for which a request is retried.
-        timeout: Maximum seconds that one attempt waits for the endpoint.
+        chain_id: The expected chain ID, verified when `chain_id` is first read. Failover skips endpoints of other
+            chains.
+        retry_timeout: The total seconds for which a request is retried.
+        timeout: The maximum seconds that one attempt waits for the endpoint.
 
     Attributes:
         name: The URLs without credentials, paths and queries.
-        host_key: The public key that authenticates a hosted network's answers. None for any other endpoint.
+        host_key: The public key that authenticates a hosted network's answers. It is None for any other endpoint.
         outages: The retry policy, which starts with a patience of `retry_timeout`.
-        w3: The `Web3` instance. Its requests raise the same errors as `request`. Blocks and receipts contain only the
-            fields that Hydra reads; `request` returns them in full.
+        w3: The `Web3` instance. Its requests raise the same errors as `request`. Its blocks and receipts contain only
+            the fields that Hydra reads; `request` returns them in full.
 
     Raises:
         HydraError: A URL is malformed.
@@ -72,15 +73,15 @@ class Rpc:
 
     @property
     def is_local(self) -> bool:
-        """Whether this is a development chain, which has a single node and can be reset or rolled back."""
+        """Whether the chain has a single node and may be reset or rolled back, as on a devnet or a hosted network."""
         return self.chain_id in LOCAL_CHAINS and not self._provider.is_public
 
     def treat_as_public(self) -> None:
-        """Expect nodes that lag, and no rollbacks, even if the chain has the ID of a development chain."""
+        """Treat the chain as a public one, whose nodes may lag, even if it has the chain ID of a development chain."""
         self._provider.is_public = True
 
     def observe(self, block: int) -> None:
-        """Make all later reads at least as new as a block whose receipts or events the caller has seen."""
+        """Refuse later answers from nodes that have not reached the block number `block`, which the caller has seen."""
         self._provider.freshness.observe(block)
 
     def balance_of(self, address: str) -> int:
@@ -97,7 +98,7 @@ class Rpc:
             return None
 
     def find_full_block(self, number: int) -> FullBlock | None:
-        """Return a block with its transactions, or None if the node does not have it."""
+        """Return the block `number` with each transaction's sender and nonce, or None if the node lacks it."""
         return parse_full_block(self.request("eth_getBlockByNumber", hex(number), True))
 
     def request(self, method: str, *params: Any) -> Any:

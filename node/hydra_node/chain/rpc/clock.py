@@ -1,6 +1,7 @@
-"""Chain time: the latest block's timestamp, or the time that a host publishes beside that block.
+"""Read and display *chain time*, which is the clock by which the contracts judge all deadlines.
 
-On-chain deadlines are never compared with the wall clock.
+It is the latest block's timestamp, or the time that a network's host publishes beside that block. Deadlines on chain
+are never compared with this machine's own clock.
 """
 
 from datetime import UTC, datetime
@@ -16,16 +17,19 @@ class _Display:
 
 
 def chain_time(rpc: Rpc) -> int:
-    """Return the chain time, in seconds."""
+    """Request the current time on the chain's clock, in Unix seconds. Contracts judge deadlines by this time."""
     return time_at(rpc.request("eth_getBlockByNumber", "latest", False))
 
 
 def set_display_offset(seconds: float) -> None:
-    """Have `format_timestamp` allow for a hosted network's clock, which is behind by all of its downtime so far."""
+    """Make `format_timestamp` add `seconds` to every chain time, so that deadlines are shown as real dates.
+
+    A hosted network's clock stops while its host is down, so it is behind by all of that downtime.
+    """
     if abs(seconds - _Display.lag_seconds) > _LAG_TOLERANCE_SECONDS:
         _Display.lag_seconds = max(0, round(seconds))
 
 
 def format_timestamp(timestamp: int) -> str:
-    """Format a timestamp in the local time zone: "2026-12-01 10:30:00 CET"."""
+    """Format a chain time, in seconds, as a date in the local time zone, such as "2026-12-01 10:30:00 CET"."""
     return datetime.fromtimestamp(timestamp + _Display.lag_seconds, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")

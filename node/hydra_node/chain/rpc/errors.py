@@ -17,20 +17,20 @@ _VERDICTS = (
 
 
 class WrongChainError(HydraError):
-    """The endpoint serves a different chain than expected."""
+    """A JSON-RPC endpoint serves a different chain than the one that the network uses."""
 
 
 class RpcUnavailableError(HydraError):
-    """No endpoint responded before the deadline. The request may still have taken effect."""
+    """No JSON-RPC endpoint of the chain responded before the deadline. The request may still have taken effect."""
 
 
 class NoResponseError(HydraError):
-    """One attempt brought no well-formed, current and definite answer. `Outages.retry` repeats it.
+    """One attempt at a JSON-RPC request got no valid, up-to-date answer. `RetryPolicy.retry` repeats such an attempt.
 
     Attributes:
         arrived: False if the endpoint certainly did not process the request.
         timed_out: Whether the endpoint may only have needed more time.
-        retry_after: Seconds for which the endpoint asked to be left alone.
+        retry_after: The seconds for which the endpoint asked to be left alone.
     """
 
     def __init__(self, reason: str, *, arrived: bool = True, timed_out: bool = False, retry_after: float = 0) -> None:
@@ -41,7 +41,7 @@ class NoResponseError(HydraError):
 
 
 class RpcError(HydraError):
-    """A JSON-RPC error response, with the node's `code`, `message` and `data`."""
+    """An Ethereum node answered a JSON-RPC request with an error, whose `code`, `message` and `data` are attributes."""
 
     def __init__(self, method: str, error: Any) -> None:
         fields = error if isinstance(error, dict) else {"message": error}
@@ -53,10 +53,10 @@ class RpcError(HydraError):
 
     @property
     def is_verdict(self) -> bool:
-        """Whether the node found fault with a call or transaction itself, so that any other node would too."""
+        """Whether the call itself is at fault, as in a revert, so that asking another node would not help."""
         executes = self.method in ("eth_call", "eth_estimateGas", "eth_sendRawTransaction")
         return executes and (self.code == REVERTED or self.matches(_VERDICTS))
 
     def matches(self, phrases: Iterable[str]) -> bool:
-        """Return whether the message contains one of the lowercase phrases; most errors have no distinct code."""
+        """Return whether the node's error message contains one of the lowercase `phrases`."""
         return any(phrase in self.message.lower() for phrase in phrases)

@@ -1,9 +1,10 @@
-"""The first two messages between a member and its host, before any request. Later releases must still read them.
+"""The handshake with which a member opens a connection to a network's host, and the host's own JSON-RPC methods.
 
     member -> host   Greeting(secret, and an application if it is not a member yet)
     host -> member   GreetingReply(the host's release, and a refusal if any)
 
-A refusal is a code and not a text, so that its remedy is this program's own advice.
+Later releases must still read these two messages. A refusal is a code and not a text, so that the remedy that a user
+sees is this program's own advice, and not the host's.
 """
 
 from enum import StrEnum, auto
@@ -37,7 +38,7 @@ CANCEL = "hydra_cancel"
 
 
 class Application(msgspec.Struct, frozen=True):
-    """A request to become a member.
+    """A newcomer's request to become a member of a hosted network, sent to its host with the first greeting.
 
     Attributes:
         invitation: The secret in the host's link.
@@ -51,7 +52,9 @@ class Application(msgspec.Struct, frozen=True):
 
 
 class MemberStanding(msgspec.Struct, frozen=True):
-    """What a host says about one account. The names are the host's text, so check them before showing them.
+    """A host's answer about one account: its name on the network, and whether it may open jobs and campaigns.
+
+    The names are untrusted text from the host, so check them before showing them.
 
     Attributes:
         may_sponsor: Whether the account may open jobs and campaigns.
@@ -72,12 +75,14 @@ class HostResources(msgspec.Struct, frozen=True):
 
 
 class Greeting(msgspec.Struct, frozen=True):
+    """The first message to a network's host: the member's `secret`, and an `application` if it is new."""
+
     secret: Annotated[bytes, Meta(min_length=32, max_length=32)]
     application: Application | None = None
 
 
 class Refusal(StrEnum):
-    """Why a host does not admit a caller."""
+    """The reason why a network's host refuses a connection or an application for membership."""
 
     NOT_A_MEMBER = auto()
     REMOVED = auto()
@@ -87,6 +92,8 @@ class Refusal(StrEnum):
 
 
 class GreetingReply(msgspec.Struct, frozen=True):
+    """The host's answer to a member's first message: its `release` of Hydra, and a `refusal` if it denies access."""
+
     release: Annotated[str, Meta(max_length=64)]
     refusal: Refusal | None = None
 
@@ -102,7 +109,7 @@ _WORDING = {
 
 
 class NotAMemberError(HydraError):
-    """A hosted network does not admit this machine. Trying again cannot help."""
+    """The host of a network refuses this machine, for example because it was removed. Trying again cannot help."""
 
     def __init__(self, refusal: Refusal) -> None:
         what, remedy = _WORDING[refusal]
@@ -111,10 +118,10 @@ class NotAMemberError(HydraError):
 
 
 def statement(member_key: bytes) -> bytes:
-    """Return what an account signs to say that the member with this public key acts for it."""
+    """Return the message that a wallet signson joining a hosted network, to declare that `member_key` acts for it."""
     return b"hydra-member/1:" + member_key
 
 
 def frame(message: bytes) -> bytes:
-    """Return a message with its length in front, as all messages of the connection are sent."""
+    """Prefix a message with its length in 4 bytes, which is how all messages between a member and its host are sent."""
     return len(message).to_bytes(LENGTH_SIZE) + message

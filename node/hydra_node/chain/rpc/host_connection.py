@@ -36,7 +36,7 @@ _READ_BYTES = 2**16
 
 @dataclass(frozen=True, slots=True)
 class GreetedConnection:
-    """A connection on which the host at `address` has answered a greeting."""
+    """An open TLS `connection` to a network's host, with the `address` that worked and its handshake `reply`."""
 
     address: str
     reply: GreetingReply
@@ -44,7 +44,16 @@ class GreetedConnection:
 
 
 def greet_host(access: HostAccess, timeout: float, application: Application | None = None) -> GreetedConnection:
-    """Greet the host at the first of its addresses that answers within `timeout` seconds. Raises NoResponseError."""
+    """Connect to a network's host, send it this member's secret, and return the open connection with the host's reply.
+
+    Args:
+        access: The host's key and addresses, which are tried in order, and the member's secret.
+        timeout: The seconds to wait for each address.
+        application: A request to become a member, if this machine is not one yet.
+
+    Raises:
+        NoResponseError: No address answered. A refusal is no error here, but is part of the reply.
+    """
     failures = {}
     for address in _addresses_to_try(access):
         try:
@@ -73,12 +82,15 @@ def _addresses_to_try(access: HostAccess) -> Iterator[str]:
 
 
 def with_first(addresses: Sequence[str], first: str) -> tuple[str, ...]:
-    """Return the addresses with the one that has worked in front."""
+    """Return a host's `addresses` with `first` at the front, so that the address that last worked is tried first."""
     return tuple(dict.fromkeys([first, *addresses]))[:MAX_ADDRESSES]
 
 
 class HostEndpoint(RpcEndpoint):
-    """The chain of a hosted network. Its requests also raise NotAMemberError."""
+    """Sends JSON-RPC requests to the chain of a hosted network, over a pool of TLS connections to its host.
+
+    Besides the usual errors, a request raises NotAMemberError if the host does not admit this machine.
+    """
 
     max_json_values = 40_000  # a host answers with at most 1,500 logs of about 16 values, or with one block's
 
@@ -132,9 +144,14 @@ class _WrongHostError(OSError):
 
 
 def connect(address: str, host_key: bytes, timeout: float) -> ssl.SSLSocket:
-    """Open TLS to a server, and return once it has proven that it holds `host_key`. Raises OSError."""
+    """Open a TLS connection to `address`, and return it once the server has proved that it holds `host_key`.
+
+    Raises:
+        OSError: The connection failed, or the server has another key.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
+    # The certificate is self-signed. It is trusted only if its key is the host's, which is checked below.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols([greeting.PROTOCOL])
@@ -210,7 +227,7 @@ def _close_all(idle: deque[tuple[ssl.SSLSocket, float]]) -> None:
 
 
 def describe_failure(error: Exception) -> str:
-    """Say in a few words why a connection to the host has failed."""
+    """Return a few words for users about why a connection to a network's host failed, such as "connection refused"."""
     match error:
         case _WrongHostError():
             return "the server did not prove that it has the key in the network's link"

@@ -22,11 +22,11 @@ _LABEL_BYTES = 10  # too many for another key to match, and few enough for paths
 
 @dataclass(frozen=True, slots=True)
 class HostAccess:
-    """What a member needs to connect to its host.
+    """What a member needs in order to connect to a hosted network: the host's key and addresses, and its own secret.
 
     Attributes:
         host_key: The host's 32-byte public key.
-        secret: The 32-byte private key of the member. The host knows the member by the public one.
+        secret: The member's 32-byte private key. The host knows the member by the public one.
         addresses: Each HOST:PORT or wss:HOST:PORT at which the host may answer, in the order in which to try them.
     """
 
@@ -41,12 +41,12 @@ class HostAccess:
 
     @property
     def url(self) -> str:
-        """The value of the `rpc` setting. It includes the secret, so never print it."""
+        """The `hosted://` URL to save as the `rpc` setting. It includes the member's secret, so never print it."""
         return f"{SCHEME}://{self.host_key.hex()}:{self.secret.hex()}@{'+'.join(self.addresses)}"
 
 
 def access_in(urls: str) -> HostAccess | None:
-    """Return the parts of a hosted network's `rpc` setting, or None if the setting names ordinary endpoints.
+    """Parse an `rpc` setting as the `hosted://` URL of a hosted network, or return None if it names ordinary endpoints.
 
     Raises:
         HydraError: A hosted URL is malformed, or listed with another endpoint, which would receive its signatures.
@@ -64,32 +64,36 @@ def access_in(urls: str) -> HostAccess | None:
 
 
 def key_in(urls: str) -> bytes | None:
-    """Return the host's public key in an `rpc` setting, if it has one. Raises like `access_in`."""
+    """Return the host's public key if the `rpc` setting `urls` names a hosted network, and otherwise None.
+
+    Raises:
+        HydraError: A hosted URL is malformed.
+    """
     access = access_in(urls)
     return access.host_key if access else None
 
 
 def without_secret(text: str) -> str:
-    """Return a text in which the secret of a hosted URL is hidden."""
+    """Return `text` with the member's secret in any `hosted://` URL replaced by "SECRET", for printing."""
     return _URL.sub(rf"{SCHEME}://\1:SECRET@\3", text)
 
 
 def is_proxy(address: str) -> bool:
-    """Return whether one of a host's addresses is that of its HTTPS proxy."""
+    """Return whether an address of a host has the form `wss:HOST:PORT`, for a WebSocket through an HTTPS proxy."""
     return address.startswith(PROXY_PREFIX) and ":" in address.removeprefix(PROXY_PREFIX)  # "wss" can be a name too
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Return the name or IP address, without brackets, and the port of a HOST:PORT in a URL."""
+    """Split an address such as "[::1]:4001" or "wss:example.org:443" into its bare host and its port."""
     host, _, port = address.rpartition(":")
     return host.removeprefix(PROXY_PREFIX).strip("[]"), int(port)
 
 
 def join_address(host: str, port: int) -> str:
-    """Return HOST:PORT for a URL."""
+    """Format a host name or IP address and a port as HOST:PORT, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def label_of(host_key: bytes) -> str:
-    """Return a hosted network's name in file names."""
+    """Return a short name for a hosted network, derived from its host's public key, for use in file names."""
     return f"host-{host_key[:_LABEL_BYTES].hex()}"

@@ -1,16 +1,16 @@
-"""A web3.py provider that retries requests and fails over between HTTP endpoints.
+"""A web3.py provider that retries requests, fails over between endpoints, and refuses answers from lagging nodes.
 
 Only a well-formed result or a definite error ends a request. After anything else, it moves to the next endpoint or is
 retried; see `RetryPolicy`. The timeout starts short and grows quickly: a lost request is retried soon, but a slow node
-is not flooded with duplicates. With several endpoints, each must pass a health check (chain ID and head block) before
-first use and after every failure.
+is not flooded with duplicates. With several endpoints, each must pass a health check (chain ID and latest block) before
+its first use and after every failure.
 
 A signed transaction that may have arrived is never retried here, because Ganache executes a duplicate that arrives
 while the original is being mined. `Sender` first checks whether the node has it.
 
 Reads never go back in time, although each may reach another node and any node may lag. The connection remembers the
-highest block that it has seen, as a head, in a receipt or in the event store. A lower head is not an answer. A read of
-the "latest" state names the head by number, so a node that lacks it must fail.
+highest block that it has seen: as the latest block, in a receipt or in the event store. A lower latest block is not
+accepted as an answer. A read of the "latest" state names that block by number, so a node that lacks it must fail.
 
 Times are in seconds.
 """
@@ -55,7 +55,7 @@ MAX_BLOCKS_BEHIND = 8
 
 @dataclass(frozen=True, slots=True)
 class ChainInfo:
-    """The result of a health check: chain ID, genesis hash and head block number."""
+    """What an endpoint reports in a health check: its chain ID, `genesis` hash, and latest block number, `head`."""
 
     chain_id: int
     genesis: str
@@ -64,10 +64,13 @@ class ChainInfo:
 
 @dataclass(frozen=True, slots=True)
 class EndpointState:
-    """The health of one endpoint.
+    """The health of one JSON-RPC endpoint, by which requests fail over to another.
 
-    `failures` counts consecutive failures, `healthy` is whether it has passed a health check since the last one, and
-    `ban_reason` is set if it is permanently excluded.
+    Attributes:
+        failures: The number of consecutive failures.
+        cooldown_until: The monotonic time until which other endpoints are preferred.
+        healthy: Whether the endpoint has passed a health check since its last failure.
+        ban_reason: Why the endpoint is never used again, or None.
     """
 
     failures: int = 0
@@ -78,9 +81,15 @@ class EndpointState:
 
 @dataclass(frozen=True, slots=True)
 class EndpointPool:
-    """All endpoints of a chain, in order of preference.
+    """The health of all JSON-RPC endpoints of a chain, from which the next one to use is chosen.
 
-    The first healthy one fixes `genesis` and, unless given, `chain_id`. `highest` is the highest block seen on any.
+    The pool is immutable: each `record_` method returns an updated copy.
+
+    Attributes:
+        states: The health of each endpoint, in order of preference.
+        chain_id: The chain that all endpoints must serve. If it is None, the first healthy endpoint fixes it.
+        genesis: The genesis hash that all endpoints must have, which the first healthy endpoint fixes.
+        highest: The highest block number that any endpoint has reported.
     """
 
     states: tuple[EndpointState, ...]
@@ -90,10 +99,14 @@ class EndpointPool:
 
     @classmethod
     def create(cls, count: int, chain_id: int | None) -> EndpointPool:
+        """Return a pool of `count` endpoints that have not been tried yet."""
         return cls((EndpointState(),) * count, chain_id)
 
     def select(self, now: float) -> int | None:
-        """Return the first endpoint not in cooldown, else the one whose cooldown ends first; None if all are banned."""
+        """Return the index of the endpoint to try at the monotonic time `now`, or None if all endpoints are banned.
+
+        That is the first one that has not failed recently, or else the one whose cooldown ends first.
+        """
         allowed = [index for index, endpoint in enumerate(self.states) if endpoint.ban_reason is None]
         ready = [index for index in allowed if not self.in_cooldown(index, now)]
         if ready:
@@ -101,10 +114,11 @@ class EndpointPool:
         return min(allowed, key=lambda index: self.states[index].cooldown_until, default=None)
 
     def in_cooldown(self, index: int, now: float) -> bool:
+        """Return whether the endpoint `index` has failed so recently that others are preferred at the time `now`."""
         return now < self.states[index].cooldown_until
 
     def record_health_check(self, index: int, reported: ChainInfo) -> EndpointPool:
-        """Mark an endpoint healthy, unhealthy if it lags far behind, or banned if it serves another chain."""
+        """Return the pool with an endpoint marked as healthy, as lagging, or as banned for serving another chain."""
         endpoint = self.states[index]
         if reported.chain_id != (self.chain_id or reported.chain_id):
             reason = f"serves chain {reported.chain_id}, not {self.chain_id}"
@@ -119,12 +133,15 @@ class EndpointPool:
         return replace(healthy, chain_id=reported.chain_id, genesis=reported.genesis, highest=highest)
 
     def record_success(self, index: int, head: int = 0) -> EndpointPool:
-        """Reset an endpoint's failure count and record its head block, if reported."""
+        """Return the pool with an endpoint's failures forgotten. `head` is the latest block number, if known."""
         working = self._with(index, replace(self.states[index], failures=0, cooldown_until=0.0))
         return replace(working, highest=max(self.highest, head))
 
     def record_failure(self, index: int, now: float) -> EndpointPool:
-        """Start a cooldown that doubles with each consecutive failure, and require a new health check."""
+        """Return the pool with a failed endpoint in a cooldown, which doubles with each consecutive failure.
+
+        The endpoint must also pass a new health check before it is used again.
+        """
         endpoint = self.states[index]
         cooldown = min(INITIAL_COOLDOWN * 2.0 ** min(endpoint.failures, 16), MAX_COOLDOWN)
         updated = replace(endpoint, failures=endpoint.failures + 1, cooldown_until=now + cooldown, healthy=False)
@@ -157,18 +174,26 @@ _DATED_VIEW = (
 
 
 class MonotonicReads:
-    """The highest block seen, and the reads that respect it. Thread-safe."""
+    """Rejects answers from nodes that are behind the highest block seen so far, so that reads never go back in time.
+
+    One URL may be served by many nodes, any of which may lag. The class is thread-safe.
+    """
 
     def __init__(self) -> None:
         self._highest = 0
         self._lock = threading.Lock()
 
     def observe(self, block: int) -> None:
+        """Record that the chain has reached the block number `block`, so that answers from before it are rejected."""
         with self._lock:
             self._highest = max(self._highest, block)
 
     def request(self, ask: Ask, method: str, params: Sequence[Any]) -> Any:
-        """Make one attempt at a request. Raises `NoResponseError` if a node lags, and the errors of `ask`."""
+        """Send one JSON-RPC request through `ask`, and make sure that the answer does not come from a lagging node.
+
+        Raises:
+            NoResponseError: The node lags. The errors of `ask` propagate too.
+        """
         if method == "eth_blockNumber":
             return self._head(ask)["number"]
         if method == "eth_getBlockByNumber":
@@ -185,7 +210,7 @@ class MonotonicReads:
         number = to_int(head["number"])
         if number < known:
             raise NoResponseError(f"a node is at block {number}, behind block {known}")
-        # After a false head, such as that of another chain, every true one would seem to lag.
+        # After a false latest block, such as that of another chain, every true one would seem to lag.
         if number > known + _MAX_UNCONFIRMED_BLOCKS:
             confirmed = ask("eth_getBlockByHash", [head["hash"], False])
             if not confirmed or confirmed.get("number") != head["number"]:
@@ -210,6 +235,7 @@ def _block_by_hash(ask: Ask, params: Sequence[Any]) -> Any:
 def _read_state(ask: Ask, method: str, subject: Any, head: Any) -> Any:
     if method == "eth_call" and subject.keys() == _EMPTY_VIEW.keys():
         return _view(ask, subject, head)
+    # With "latest", a lagging node would answer from its own older state. Given a number that it lacks, it must fail.
     pinned = [subject, head["number"]]
     for _ in range(CONFIRMATIONS):
         try:
@@ -224,7 +250,7 @@ def _read_state(ask: Ask, method: str, subject: Any, head: Any) -> Any:
 
 
 def _view(ask: Ask, call: dict[str, str], head: Any) -> str:
-    """Call a view at the head, and check which state it ran on, in case a cache has ignored the block number."""
+    """Call a view at the latest block `head`, and check which state it ran on, in case a cache ignored the number."""
     data = call["data"].removeprefix("0x")
     code = _DATED_VIEW.format(size=len(data) // 2, address=call["to"].removeprefix("0x").lower(), data=data)
     try:
@@ -265,7 +291,10 @@ class _ThreadSafeEth(Eth):
 
 
 def create_web3(provider: BaseProvider | None = None) -> Web3:
-    """Return a `Web3` without ENS or the default middleware, which add requests. It is offline without a provider."""
+    """Return a `Web3` for a `provider`, without ENS or the default middleware, which add requests.
+
+    Without a provider, the instance can only encode and decode.
+    """
     formatters = {method: partial(parse_result, method, ()) for method in RESULTS}
     middleware = FormattingMiddlewareBuilder.build(result_formatters=formatters)
     w3 = Web3(provider or BaseProvider(), middleware=[middleware], ens=cast(Any, None))
@@ -308,7 +337,10 @@ class _Request:
 
 
 class FailoverProvider(JSONBaseProvider):
-    """A thread-safe provider over one or more endpoints. See `Rpc` for the arguments and errors."""
+    """A thread-safe web3.py provider that retries each request, and switches to another endpoint when one fails.
+
+    See `Rpc` for the arguments and errors.
+    """
 
     global_ccip_read_enabled = False  # a contract must not make this process fetch URLs (EIP-3668)
 
@@ -327,7 +359,12 @@ class FailoverProvider(JSONBaseProvider):
         self._endpoints = EndpointPool.create(len(urls), chain_id)
 
     def make_request(self, method: str, params: Any) -> RPCResponse:
-        """Return the first answer. A definite error raises `RpcError`, which keeps the node's revert data intact."""
+        """Send a JSON-RPC request, retrying and failing over until an endpoint answers, and return the response.
+
+        Raises:
+            RpcError: A node gave a definite error. Its revert data is kept intact.
+            RpcUnavailableError: No endpoint answered in time.
+        """
         request = _Request(method, params, INITIAL_TIMEOUT)
         if request.runs_code or not request.is_repeatable:
             request.timeout *= _TIMEOUT_FACTOR
@@ -343,6 +380,8 @@ class FailoverProvider(JSONBaseProvider):
                 failure = request.failures[self._http[index].name] = error
             with self._lock:
                 self._endpoints = self._endpoints.record_failure(index, time.monotonic())
+            # The caller must decide what to do: `Sender` asks whether the node has the transaction, and `EventLog`
+            # shortens the range.
             if failure.arrived and not request.is_repeatable:
                 raise RpcUnavailableError(f"{self._http[index].name} did not answer {request.method} ({failure})")
             if failure.timed_out:
@@ -360,7 +399,7 @@ class FailoverProvider(JSONBaseProvider):
             self._check_health(index, min(check_timeout, self._timeout))
         ask = partial(self._http[index].attempt, timeout=min(request.timeout, self._timeout))
         try:
-            # A development chain has one node, and a lower head means that it was rolled back.
+            # A development chain has one node, and a lower latest block means that it was rolled back.
             if self.chain_id is None or (self.chain_id in LOCAL_CHAINS and not self.is_public):
                 result = ask(request.method, request.params)
             else:

@@ -1,4 +1,4 @@
-"""The one retry loop of the chain client: how long an outage is waited for, and how it is reported."""
+"""The retry loop of the chain client, which decides how long to wait out an outage, and when to warn the user of it."""
 
 import logging
 import math
@@ -27,10 +27,10 @@ log = logging.getLogger(__name__)
 
 
 class RetryPolicy:
-    """The retry policy of one connection. Thread-safe.
+    """Retries the requests of one connection to a chain with exponential backoff, and warns of outages. Thread-safe.
 
     Attributes:
-        patience: Seconds for which an operation is retried. A change also applies to those that are under way.
+        patience: The seconds for which an operation is retried. A change also applies to those that are under way.
     """
 
     def __init__(self, name: str, patience: float, remedy: str = CHECK_THE_NODE) -> None:
@@ -42,6 +42,7 @@ class RetryPolicy:
 
     @property
     def waits_forever(self) -> bool:
+        """Whether requests are retried without a time limit, as they are in a daemon."""
         return math.isinf(self.patience)
 
     def retry(self, attempt: Callable[[], T]) -> T:
@@ -67,13 +68,14 @@ class RetryPolicy:
             # The first attempt has a short timeout, which a node that is merely busy can miss.
             if is_retry and waited >= QUIET_SECONDS and self.patience > BRIEF_PATIENCE:
                 self.report(f"the chain at {self._name} is unavailable ({failure}); retrying")
+            # The jitter keeps all nodes that lost the same endpoint from coming back at the same moment.
             pause = max(failure.retry_after, self._jitter.uniform(backoff / 2, backoff))
             time.sleep(max(0.0, min(pause, self.patience - waited)))
             backoff = min(2 * backoff, MAX_BACKOFF)
             is_retry = True
 
     def report(self, text: str) -> None:
-        """Warn of a delay, unless any thread has done so recently."""
+        """Log `text` as a warning that the chain is slow or unavailable, at most once in 30 seconds."""
         if time.monotonic() - self._reported_at >= REPORT_SECONDS:
             self._reported_at = time.monotonic()
             log.warning("%s", text)

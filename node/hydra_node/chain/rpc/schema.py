@@ -1,4 +1,4 @@
-"""The parts of JSON-RPC results that Hydra reads.
+"""Validate the results of Ethereum JSON-RPC requests, and keep only the fields that Hydra reads.
 
 web3.py converts every field of a result and raises built-in exceptions for any that it cannot, long after the provider
 could have failed over. Results are therefore validated on arrival, and web3.py sees only the validated fields.
@@ -63,7 +63,7 @@ class _Transaction(msgspec.Struct, frozen=True):
 
 
 class FullBlock(msgspec.Struct, frozen=True):
-    """A block with the sender and nonce of each transaction."""
+    """An Ethereum block with the hash, sender and nonce of each of its transactions, to find who used a nonce."""
 
     hash: _Hash
     transactions: list[_Transaction]
@@ -95,7 +95,11 @@ RESULTS: dict[str, Any] = {
 
 
 def parse_result(method: str, params: Any, result: Any) -> Any:
-    """Return the fields of `result` that Hydra reads. Raises `msgspec.ValidationError` if one is malformed."""
+    """Validate a node's `result` for a JSON-RPC `method` with `params`, and return only the fields that Hydra reads.
+
+    Raises:
+        msgspec.ValidationError: A field is malformed, or the result is about another block or transaction.
+    """
     if method not in RESULTS:
         return result
     if isinstance(result, dict):
@@ -127,15 +131,18 @@ def _is_about(method: str, subject: Any, result: Any) -> bool:
 
 
 def parse_full_block(result: Any) -> FullBlock | None:
-    """Parse a block that was requested with its transactions."""
+    """Parse the JSON of a block that was requested with its full transactions. Return None if it does not exist."""
     return msgspec.convert(result, FullBlock) if result and result.get("hash") else None
 
 
 def time_at(latest_block: Mapping[str, Any]) -> int:
-    """Return the chain time, given the latest block as raw JSON. On a hosted chain, that block may be much older."""
+    """Return the current chain time in seconds, given the latest block as raw JSON.
+
+    A hosted network mines only when it needs to, so it publishes the time in an extra field of that block.
+    """
     return to_int(latest_block.get("chainTime") or latest_block["timestamp"])
 
 
 def to_int(quantity: str | int) -> int:
-    """Return a quantity from raw JSON or from web3.py as a number."""
+    """Convert a JSON-RPC quantity, which is either a hex string or already an integer, to an integer."""
     return int(quantity, 16) if isinstance(quantity, str) else quantity

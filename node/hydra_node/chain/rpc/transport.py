@@ -1,6 +1,7 @@
-"""One JSON-RPC request over HTTP, bounded in time and size. `channel` carries those of a hosted network.
+"""Send one JSON-RPC request over HTTP, with bounds on its time and on the size of its response.
 
-The body decides what a response means, because providers send the same JSON-RPC error under many HTTP statuses.
+The body decides what a response means, because providers send the same JSON-RPC error under many HTTP statuses. The
+requests of a hosted network go through `host_connection` instead of HTTP.
 """
 
 import itertools
@@ -44,7 +45,10 @@ for _name in ("urllib3.connectionpool", "urllib3.connection"):
 
 
 class RpcEndpoint(ABC):
-    """One server of JSON-RPC, which errors call by its `name`. Thread-safe."""
+    """The base class of a single JSON-RPC server of a chain, which validates its responses. Thread-safe.
+
+    `name` identifies the server in error messages.
+    """
 
     max_json_values = MAX_JSON_VALUES
 
@@ -53,11 +57,13 @@ class RpcEndpoint(ABC):
         self._ids = itertools.count(1)
 
     def attempt(self, method: str, params: Any, timeout: float) -> Any:
-        """Send a request exactly once and return its result. A large response gets more than `timeout` seconds.
+        """Send one JSON-RPC request, without any retry, and return its validated result.
+
+        A large response gets more than `timeout` seconds.
 
         Raises:
             RpcError: The response is a JSON-RPC error.
-            NoResponseError: Anything else happened than a well-formed answer to this very request.
+            NoResponseError: There was no well-formed answer to this very request.
         """
         request: dict[Any, Any] = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
         status, body = self._post(Web3.to_json(request), timeout)
@@ -83,7 +89,7 @@ class RpcEndpoint(ABC):
 
 
 class HttpEndpoint(RpcEndpoint):
-    """One URL. Raises `HydraError` if the URL is malformed."""
+    """An Ethereum JSON-RPC server at one HTTP or HTTPS `url`. Raises `HydraError` if the URL is malformed."""
 
     def __init__(self, url: str) -> None:
         super().__init__(_redact(url))

@@ -1,4 +1,6 @@
-"""Transactions that are neither lost nor doubled. Start reading at `Sender.submit` in `sender`.
+"""Send transactions so that none is lost or executed twice, even if the process crashes or the endpoint fails.
 
-It writes the `outbox`, and `tracking` reads the outcomes from blocks. May import `rpc`, `abi`, `events` and `wallet`.
+Start at `Sender.submit` in `sender`. It records each signed transaction in the `outbox` before it broadcasts it, and
+`tracker` reads the outcome from blocks. `fees` prices the gas, and `transactions` has the types of a call, its receipt
+and its errors. This package may import `rpc`, `abi`, `events` and `wallet`.
 """

@@ -42,40 +42,47 @@ URGENT_CALLS = frozenset(
 
 
 def fee_cap(title: str, max_fee: int) -> int:
-    """Return the most wei that the call with this title may cost under the user's `max_fee`.
+    """Return the most wei that a transaction may cost in gas: the user's `max_fee`, or ten times that if it is urgent.
 
-    Missing the deadline of an urgent call loses a bond, pay or votes, or lets a false result stand. Under a single cap,
-    a node would accept a duty just below it, and fail that duty after the slightest rise of the price.
+    `title` names the call, such as "Voting.reveal". Missing the deadline of an urgent call loses a bond, pay or votes,
+    or lets a false result stand. Under a single cap, a node would accept a duty just below it, and fail that duty after
+    the slightest rise of the price.
     """
     return max_fee * URGENT_FACTOR if title in URGENT_CALLS else max_fee
 
 
 @dataclass(frozen=True, slots=True)
 class Fees:
-    """Max fee (`limit`) and priority fee (`tip`) in wei per gas. If `tip` is None, `limit` is a legacy gas price."""
+    """The gas price that a transaction offers, in wei per gas.
+
+    Attributes:
+        limit: The EIP-1559 maximum fee or, if `tip` is None, the legacy gas price.
+        tip: The EIP-1559 priority fee.
+    """
 
     limit: int
     tip: int | None
 
     def fields(self) -> dict[str, int]:
-        """Return the fee fields of a transaction."""
+        """Return the gas price as the fields of a transaction dictionary, in the EIP-1559 or the legacy format."""
         if self.tip is None:
             return {"gasPrice": self.limit}
         return {"type": 2, "maxFeePerGas": self.limit, "maxPriorityFeePerGas": self.tip}
 
     def bumped(self, market: Fees) -> Fees:
-        """Return the fees for a replacement: 25% more, or the market rate if that is higher."""
+        """Return the gas price for replacing a stuck transaction: 25% more, or the `market` price if higher."""
         limit = max(self.limit * _BUMP_PERCENT // 100 + 1, market.limit)
         if self.tip is None or market.tip is None:
             return Fees(limit, self.tip)
         return Fees(limit, max(self.tip * _BUMP_PERCENT // 100 + 1, market.tip))
 
     def capped(self, limit: int) -> Fees:
+        """Return these fees with both the maximum fee and the tip lowered to at most `limit` wei per gas."""
         return Fees(min(self.limit, limit), None if self.tip is None else min(self.tip, limit))
 
 
 def market_fees(rpc: Rpc) -> Fees:
-    """Return fees that suffice for prompt inclusion even if the base fee doubles."""
+    """Ask the chain for a gas price that gets a transaction mined promptly, even if the base fee doubles meanwhile."""
     base = rpc.w3.eth.get_block("latest").get("baseFeePerGas")
     if base is None:
         return Fees(limit=rpc.w3.eth.gas_price, tip=None)
@@ -88,7 +95,7 @@ def market_fees(rpc: Rpc) -> Fees:
 
 
 def current_price(market: Fees) -> int:
-    """Return the wei per gas that `market_fees` would pay now, without their room for a higher base fee."""
+    """Return the wei per gas that a transaction pays now, given a result of `market_fees`, which includes headroom."""
     if market.tip is None:
         return market.limit
     base = (market.limit - market.tip) // 2
@@ -96,7 +103,10 @@ def current_price(market: Fees) -> int:
 
 
 def data_gas(rpc: Rpc, sender: str, data: bytes) -> int:
-    """Return the gas to allow for a transaction's data beyond the EVM's own charge. Arbitrum bills them this way."""
+    """Estimate the extra gas that a rollup such as Arbitrum charges for a transaction's `data`, with a margin.
+
+    The result is about zero on chains that charge only what the EVM does.
+    """
     if rpc.is_local:
         return 0
     transfer = {"from": sender, "to": _NO_CODE, "data": f"0x{data.hex()}"}
@@ -107,7 +117,10 @@ def data_gas(rpc: Rpc, sender: str, data: bytes) -> int:
 
 
 def data_fee(rpc: Rpc, data: bytes) -> int:
-    """Return the wei to allow for the L1 data fee, which OP Stack chains take from the balance on top of the gas."""
+    """Estimate the wei that an OP Stack rollup charges on top of gas to publish a transaction's `data`, with a margin.
+
+    The result is zero on other chains.
+    """
     if rpc.is_local:
         return 0
     query = function_signature_to_4byte_selector("getL1Fee(bytes)") + encode(["bytes"], [data])

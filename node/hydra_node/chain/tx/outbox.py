@@ -1,14 +1,14 @@
-"""The durable transaction outbox of one account, stored in SQLite.
+"""The outbox: a durable SQLite record of the transactions that one account has signed, used to recover after a crash.
 
     sent <-> mined -> final, failed or replaced
 
-An entry is a call together with its nonce, and exists from the moment at which the call is signed. It is fsynced before
-it is broadcast. No method removes an entry, changes its nonce or leaves one of the last three states. The one exception
-is a transaction that a host has lost by restoring a backup, which becomes *replaced* from any state.
+An entry is a call together with its nonce, and exists from the moment at which the call is signed. It is flushed to
+disk before it is broadcast. No method removes an entry, changes its nonce or leaves one of the last three states. The
+one exception is a transaction that a host has lost by restoring a backup, which becomes *replaced* from any state.
 
-An entry may have an idempotency key ("round-7-commit"), which finds it from any process. An entry without a key belongs
-to the caller that waits for it. If that caller stops before it has the outcome, the entry is *interrupted*, and an
-identical call takes it over.
+An entry may have an idempotency key, such as "round-7-commit", which finds it from any process. An entry without a key
+belongs to the caller that waits for it, its *owner*. If that caller stops before it has the outcome, the entry is
+*interrupted*, and an identical call takes it over.
 """
 
 import logging
@@ -36,7 +36,10 @@ log = logging.getLogger(__name__)
 
 @contextmanager
 def warn_on_failure(warning: str) -> Iterator[None]:
-    """Log `warning` if the block fails, because a caller who saw an error after a payment would pay again."""
+    """Catch an OSError or HydraError from the block, and log it after the text `warning` instead of raising it.
+
+    This is for cleanup after a payment: a caller who saw an error at that point would pay again.
+    """
     try:
         yield
     except (OSError, HydraError) as error:
@@ -61,11 +64,15 @@ _MAX_SQLITE_INTEGER = 2**63 - 1
 
 
 class DamagedOutboxError(HydraError):
-    """The outbox's file is corrupt."""
+    """The local file that records an account's signed transactions is corrupt, so nothing more can be sent safely."""
 
 
 class TxState(StrEnum):
-    """The lifecycle state of a transaction."""
+    """The state of a signed transaction in the outbox.
+
+    It is `SENT` until a block has it, and `MINED` until that block is final. It ends as `FINAL` if it succeeded,
+    `FAILED` if it reverted, or `REPLACED` if a cancellation or another transaction took its nonce.
+    """
 
     SENT = "sent"
     MINED = "mined"
@@ -75,15 +82,21 @@ class TxState(StrEnum):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the call has had no effect and never will."""
+        """Whether a transaction in this state has had no effect and never will, because it reverted or was replaced."""
         return self in {TxState.REPLACED, TxState.FAILED}
 
 
 @dataclass(frozen=True, slots=True)
 class TxAttempt:
-    """One of the signed transactions that share an entry's nonce.
+    """One signed version of a transaction. A stuck transaction is signed again with the same nonce and higher fees.
 
-    `signed_at` is in Unix seconds, `signed_block` was the head at that time, and `cancels` marks a no-op replacement.
+    Attributes:
+        tx_hash: The hash of this version.
+        raw: Its signed bytes.
+        fees: The gas price that it offers.
+        signed_at: When it was signed, in Unix seconds.
+        signed_block: The number of the latest block at that time.
+        cancels: Whether it does nothing, and so cancels the original call.
     """
 
     tx_hash: bytes
@@ -96,10 +109,18 @@ class TxAttempt:
 
 @dataclass(frozen=True, slots=True)
 class OutboxEntry:
-    """A signed call and its status.
+    """The record of one contract call that an account has signed, and of what has become of it.
 
-    `reason` says why it has failed or is delayed, `block` is where its nonce was used, and `created` is in Unix
-    seconds. `owner` is None if it has a key or its outcome has been reported.
+    Attributes:
+        number: The entry's number in the outbox, which `hydra-node tx` shows.
+        key: The idempotency key, if the call has one.
+        call: The call.
+        state: Whether it is pending, mined or failed.
+        nonce: The nonce that all of its attempts share.
+        attempts: Its signed versions, oldest first.
+        reason: Why it has failed or is delayed.
+        block: The number of the block in which its nonce was used.
+        owner: The ID of the caller that waits for it. It is None if the call has a key, or its outcome was reported.
     """
 
     number: int
@@ -114,17 +135,19 @@ class OutboxEntry:
 
     @property
     def created(self) -> float:
+        """When the call was first signed, in Unix seconds."""
         return self.attempts[0].signed_at
 
     @property
     def latest(self) -> TxAttempt:
+        """The most recently signed version of the transaction."""
         return self.attempts[-1]
 
 
 class Outbox:
-    """The transactions of one account on one chain, shared across threads and processes.
+    """A durable SQLite record of the transactions that one account has signed on one chain.
 
-    Any method may raise `HydraError`. Queries return the oldest entry first.
+    Threads and processes share the file. Any method may raise `HydraError`, and queries return the oldest entry first.
     """
 
     def __init__(self, path: Path) -> None:
@@ -143,7 +166,7 @@ class Outbox:
             self._db.close()
 
     def entry(self, number: int) -> OutboxEntry:
-        """Return an entry by number. Raises `HydraError`."""
+        """Return the recorded transaction with this `number`. Raises `HydraError` if there is none."""
         found = self._select("number = ?", number) if 0 < number <= _MAX_SQLITE_INTEGER else []
         if not found:
             raise HydraError(f"there is no transaction number {number}", remedy="see: hydra-node tx list")
@@ -153,35 +176,38 @@ class Outbox:
         return self._select("1")
 
     def unsettled(self) -> list[OutboxEntry]:
-        """Return the entries whose state can still change."""
+        """Return the transactions whose outcome can still change, being pending or in a block that is not final."""
         return self._select("state IN ('sent', 'mined')")
 
     def last_executed(self) -> OutboxEntry | None:
-        """Return the latest entry that a final block has executed, whether it succeeded or reverted."""
+        """Return the account's latest transaction in a final block, whether it succeeded or reverted, or None."""
         found = self._select("number = (SELECT MAX(number) FROM entries WHERE state IN ('final', 'failed'))")
         return found[0] if found else None
 
     def lost(self) -> list[OutboxEntry]:
-        """Return the entries between `mark_lost` and `settle_lost`, about which nobody has decided yet."""
+        """Return the transactions that the host lost by restoring a backup, and that are not yet resent or given up."""
         return self._select("state = 'replaced' AND reason = ?", _LOST)
 
     def mark_lost(self, numbers: Sequence[int]) -> None:
-        """Record that a restored chain does not have these entries. This frees their nonces and idempotency keys."""
+        """Record that the host lost the transactions with these `numbers` by restoring a backup.
+
+        This frees their nonces and idempotency keys.
+        """
         # A call that had reverted has had no effect on either chain, so nothing is left to decide about it.
         update = """UPDATE entries SET reason = iif(state = 'failed', reason, ?), state = 'replaced', block = NULL,
             owner = NULL WHERE number IN (SELECT value FROM json_each(?))"""
         self._execute(update, _LOST, _to_json(numbers), sync=True)
 
     def settle_lost(self, number: int, reason: str) -> None:
-        """Record what has been done about a lost entry."""
+        """Record, as the text `reason`, whether a transaction that the host had lost was sent again or given up."""
         self._execute("UPDATE entries SET reason = ? WHERE number = ?", reason, number, sync=True)
 
     def last_block(self) -> int:
-        """Return the highest block in which a transaction was seen, or 0."""
+        """Return the number of the highest block in which one of the account's transactions was seen, or 0."""
         return int(self._execute("SELECT MAX(block) FROM entries")[0][0] or 0)
 
     def by_key(self, key: str) -> OutboxEntry | None:
-        """Return the entry with this idempotency key, unless it failed or was replaced."""
+        """Return the transaction with this idempotency `key`, or None. Failed and replaced ones do not count."""
         found = self._select("key = ? AND state NOT IN ('failed', 'replaced')", key)
         return found[0] if found else None
 
@@ -189,9 +215,10 @@ class Outbox:
         return self._select("nonce = ?", nonce)
 
     def interrupted(self, call: ContractCall | None = None) -> list[OutboxEntry]:
-        """Return the entries whose owner is gone; with `call`, those that equal it apart from the gas limit.
+        """Return the transactions whose sender stopped, for example by a crash, before it learned their outcome.
 
-        The caller must hold the account lock, because two concurrent probes would take each other for the owner.
+        With `call`, only the transactions that equal it apart from the gas limit are returned. The caller must hold the
+        account's lock, because two concurrent probes would take each other for the sender that is still waiting.
         """
         owned = self._select("owner IS NOT NULL")
         if call is not None:
@@ -201,7 +228,10 @@ class Outbox:
         return [entry for entry in left if self.entry(entry.number).owner is not None]
 
     def add(self, call: ContractCall, key: str | None, owner: str, nonce: int, attempt: TxAttempt) -> OutboxEntry:
-        """Fsync a newly signed call, under the account lock. This must happen before it is broadcast."""
+        """Record a newly signed transaction durably, and return its entry. This must happen before it is broadcast.
+
+        The caller must hold the account's lock. `owner` is from `new_owner`, and is recorded only if there is no `key`.
+        """
         # Without the fsync, a power failure could erase the entry of a transaction that is mined, and a rerun would
         # give the same call a second nonce.
         insert = "INSERT INTO entries (key, state, nonce, owner, call, attempts) VALUES (?, 'sent', ?, ?, ?, ?)"
@@ -211,32 +241,39 @@ class Outbox:
         return self.by_nonce(nonce)[-1]
 
     def add_attempt(self, number: int, attempt: TxAttempt) -> None:
-        """Fsync a signed replacement, under the account lock. This must happen before it is broadcast."""
+        """Record a newly signed replacement of the transaction `number` durably. Do this before it is broadcast.
+
+        The caller must hold the account's lock.
+        """
         attempts = _to_json([*self.entry(number).attempts, attempt])
         self._execute("UPDATE entries SET attempts = ? WHERE number = ?", attempts, number, sync=True)
 
     def set_state(self, number: int, state: TxState, block: int | None, reason: str | None = None) -> None:
-        """Record what the chain shows, unless the entry is already settled."""
+        """Record the `state` and `block` that the chain shows for a transaction, unless its outcome is final."""
         # Trackers write without the account lock. The condition keeps one that has asked a lagging node from reopening
         # what another has settled. No fsync is needed, since the chain can be asked again.
         update = "UPDATE entries SET state = ?, block = ?, reason = ? WHERE number = ? AND state IN ('sent', 'mined')"
         self._execute(update, state, block, reason, number)
 
     def set_reason(self, number: int, reason: str) -> None:
-        """Record why an unsettled entry is delayed."""
+        """Record why a transaction whose outcome is not final yet is delayed, for `hydra-node tx list` to show."""
         self._execute("UPDATE entries SET reason = ? WHERE number = ? AND state IN ('sent', 'mined')", reason, number)
 
     def set_owner(self, number: int, owner: str) -> None:
+        """Record that the caller `owner` has taken over an interrupted transaction, and now waits for its outcome."""
         self._execute("UPDATE entries SET owner = ? WHERE number = ?", owner, number)
 
     def mark_reported(self, numbers: Sequence[int]) -> None:
-        """Record that the caller has the outcome of these entries, so that an identical call is a new one."""
+        """Record that the caller has learned the outcome of these transactions, so an identical call is sent anew."""
         update = "UPDATE entries SET owner = NULL WHERE number IN (SELECT value FROM json_each(?))"
         self._execute(update, _to_json(numbers))
 
     @contextmanager
     def new_owner(self) -> Iterator[str]:
-        """Yield an owner that is present while the block runs. Its proof is a lock file, which a crash releases too."""
+        """Yield a new ID that marks transactions as being awaited by a live caller, for as long as the block runs.
+
+        The proof of life is a lock file, which a crash releases too.
+        """
         owner = uuid.uuid4().hex
         lock = self._owner_lock(owner)
         lock.acquire()

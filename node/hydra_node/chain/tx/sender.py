@@ -1,4 +1,4 @@
-"""Transaction sending: simulate, sign under the account lock, broadcast, and wait for the outcome.
+"""Send transactions: simulate a call, sign it under the account's lock, broadcast it, and wait for the outcome.
 
 A call is executed at most once because it gets a nonce at most once. `Sender.submit` is the only place that assigns
 one, and it first looks for the call in the outbox. Everything after it resends the same bytes or signs a replacement
@@ -65,14 +65,16 @@ _thread_locks: dict[Path, threading.Lock] = {}
 
 
 class AccountBusyError(HydraError):
-    """Another process held the account lock for too long."""
+    """A transaction could not be sent, because another process held the lock on the same account for too long."""
 
 
 @contextmanager
 def lock_account(file: Path, address: str, seconds: float, outages: RetryPolicy) -> Iterator[None]:
-    """Hold an account's lock file. Raises `AccountBusyError`.
+    """Hold the lock `file` of the account `address` during the block, which excludes other threads and processes.
 
-    The wait ends after `seconds` plus the patience of `outages`, because the holder may be waiting for the chain.
+    Raises:
+        AccountBusyError: The lock was not free within `seconds` plus the patience of `outages`. That patience is added
+            because the holder may be waiting for the chain.
     """
     started = time.monotonic()
     while True:
@@ -150,7 +152,12 @@ _NONCE_IN_USE = ("already", "known transaction", "nonce", "replacement")
 
 @dataclass(frozen=True, slots=True)
 class TxScope:
-    """A caller's unit of work. `owner` marks its outbox entries, and `finished` numbers those that have an outcome."""
+    """A group of transactions that stay resumable until the caller has handled their results; see `Sender.operation`.
+
+    Attributes:
+        owner: The ID that marks these transactions in the outbox as being awaited.
+        finished: The outbox numbers of those that have an outcome.
+    """
 
     owner: str
     finished: list[int] = field(default_factory=list)
@@ -162,23 +169,25 @@ class _ThreadState(threading.local):
 
 @dataclass(frozen=True, slots=True)
 class TxBatch:
-    """The transactions that one caller waits for, in order."""
+    """Transactions that are sent without waiting for each other, and then awaited together; see `Sender.batch`."""
 
     operation: TxScope
     entries: list[OutboxEntry] = field(default_factory=list)
 
 
 class Sender:
-    """The transaction sender of one account. Safe across threads, and across processes that share `state_dir`.
+    """Signs and sends the transactions of one account, so that each is executed at most once even after a crash.
+
+    It is safe across threads, and across processes that share `state_dir`.
 
     Args:
-        rpc: Connection to the chain.
-        wallet: Wallet that signs. On a hosted network, its account for that host signs instead.
-        state_dir: Directory for the outbox and lock files.
-        bump_seconds: Seconds before a pending transaction is replaced with higher fees.
-        bump_blocks: Blocks that must also pass before it is replaced.
+        rpc: The connection to the chain.
+        wallet: The wallet that signs. On a hosted network, its derived account for that host signs instead.
+        state_dir: The directory for the outbox and the lock files.
+        bump_seconds: The seconds after which a pending transaction is replaced by one with higher fees.
+        bump_blocks: The number of blocks that must also pass before it is replaced.
         max_fee: The most wei that one transaction may cost; see `fee_cap`.
-        finality: Confirmations after which a transaction is final. The default depends on the chain.
+        finality: The number of further blocks after which a transaction is final. The default depends on the chain.
 
     Attributes:
         before_use: Called before a caller's first look at the outbox, so that what a host has lost is sent first.
@@ -216,17 +225,20 @@ class Sender:
         self.before_use: Callable[[], None] = lambda: None
 
     def lock_allowances(self) -> AbstractContextManager[None]:
-        """Lock the account's token allowances against other local senders. Raises `AccountBusyError`."""
+        """Return a lock that keeps other local senders from changing or spending this account's ERC-20 approvals.
+
+        Entering it may raise `AccountBusyError`.
+        """
         return lock_account(self._allowances, self.address, ALLOWANCE_SECONDS, self._rpc.outages)
 
     def send(self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        """Simulate a call, send it and wait until it is mined.
+        """Simulate a contract call, send it as a transaction, and wait until it is mined.
 
         Args:
-            call: Call to send.
-            key: Idempotency key. Reusing it, even from a later process, resumes the existing transaction. Without a
+            call: The call to send.
+            key: An idempotency key. Reusing it, even from a later process, resumes the existing transaction. Without a
                 key, an identical call is resumed if its outcome was never reported.
-            timeout: Seconds to wait for the outcome. A daemon, which outlasts any outage, then warns and waits on.
+            timeout: The seconds to wait for the outcome. A daemon, which outlasts any outage, then warns and waits on.
 
         Returns:
             The receipt of the successful transaction.
@@ -253,7 +265,10 @@ class Sender:
             return self.wait(batch, timeout=timeout)
 
     def resume(self, key: str) -> Receipt | None:
-        """Wait for the transaction with this idempotency key, like `send`. Return None if none can be mined."""
+        """Wait for the earlier transaction with this idempotency `key`, and return its receipt, as `send` does.
+
+        The result is None if no such transaction was sent, or if it is known to have failed.
+        """
         self.before_use()
         entry = self.outbox.by_key(key)
         if entry is None:
@@ -282,10 +297,10 @@ class Sender:
 
     @contextmanager
     def operation(self) -> Iterator[TxScope]:
-        """Keep this thread's transactions resumable until the block has ended.
+        """Keep the transactions that this thread sends within the block resumable until the block has ended.
 
-        Print or save a result inside the block. If that fails, repeating the calls returns their receipts and pays
-        nothing more. A nested block belongs to the outer one.
+        Print or save a result inside the block. If that fails, or the process crashes, repeating the calls returns
+        their receipts and pays nothing more. A nested block belongs to the outer one.
         """
         if self._thread.operation is not None:
             yield self._thread.operation
@@ -310,7 +325,10 @@ class Sender:
 
     @contextmanager
     def batch(self) -> Iterator[TxBatch]:
-        """Open a batch for `submit` and `wait`. Identical calls resume it if the block ends before `wait` does."""
+        """Yield an empty batch, to which `submit` adds transactions, and whose outcomes `wait` then awaits together.
+
+        If the block ends before `wait` does, repeating the same calls resumes the transactions.
+        """
         with self.operation() as operation:
             batch = TxBatch(operation)
             try:
@@ -325,12 +343,15 @@ class Sender:
                 raise TransactionStatusUnknownError(batch.entries[-1].call.title, error.what) from error
 
     def submit(self, batch: TxBatch, call: ContractCall, *, key: str | None = None) -> OutboxEntry:
-        """Add a call to a batch: resume its earlier transaction, or else sign and broadcast it without simulation.
+        """Sign and broadcast a call as part of a `batch`, without simulating it or waiting for it to be mined.
+
+        If the call repeats an earlier one that was interrupted or has the same key, that transaction is resumed
+        instead.
 
         Args:
             batch: An open batch.
-            call: Call with a gas limit.
-            key: Idempotency key; see `send`.
+            call: The call, which must have a gas limit.
+            key: An idempotency key; see `send`.
 
         Raises:
             InsufficientFundsError: The account cannot pay for it. Nothing was signed.
@@ -365,7 +386,7 @@ class Sender:
         return entry
 
     def wait(self, batch: TxBatch, *, timeout: float = TIMEOUT) -> list[Receipt]:
-        """Wait up to `timeout` seconds for each transaction of a batch. See `send` for the errors."""
+        """Wait up to `timeout` seconds for each transaction of a batch, and return the receipts. Raises like `send`."""
         receipts: list[Receipt] = []
         failures: list[HydraError] = []
         for entry in batch.entries:
@@ -380,14 +401,19 @@ class Sender:
         return receipts
 
     def recently_interrupted(self) -> list[OutboxEntry]:
-        """Return the transactions that a user may be about to repeat: interrupted, and pending or under a day old."""
+        """Return the transactions whose command stopped before it reported their outcome, and that a user may repeat.
+
+        Only those that are still pending, or that succeeded and are less than a day old, are returned.
+        """
         with self._locked():
             entries = [entry for entry in self.outbox.interrupted() if not entry.state.has_failed]
         since = time.time() - _RECENT_SECONDS
         return [entry for entry in entries if entry.state is TxState.SENT or entry.created > since]
 
     def cancel(self, number: int) -> None:
-        """Send a no-op with the nonce of the pending outbox entry `number`. The original may still be mined first.
+        """Try to cancel the pending transaction `number`, by sending a no-op with its nonce and higher fees.
+
+        The original may still be mined first.
 
         Raises:
             HydraError: The transaction is not pending.
@@ -400,7 +426,7 @@ class Sender:
             self._replace(entry, cancels=True)
 
     def mark_lost(self) -> None:
-        """Mark the outbox's entries that a hosted chain no longer has, because its host has restored a backup."""
+        """Mark in the outbox the transactions that a hosted network has lost because its host restored a backup."""
         latest = self.outbox.last_executed()
         if self._rpc.host_key is None or latest is None or self.tracker.has_receipt(latest):
             return
@@ -414,10 +440,10 @@ class Sender:
 
     @contextmanager
     def resending(self) -> Iterator[Callable[[OutboxEntry], None]]:
-        """Yield a function that sends a lost entry's call again and waits for it. Other senders wait meanwhile.
+        """Yield a function that sends a transaction again that the host lost by restoring a backup, and waits for it.
 
-        A transfer or a stake that was sent again counts as interrupted. So a user who has heard of the loss, and who
-        repeats the command, resumes that transaction instead of paying twice.
+        Other senders of the account wait meanwhile. A transfer or a stake that was sent again counts as interrupted. So
+        a user who has heard of the loss, and who repeats the command, resumes that transaction instead of paying twice.
         """
 
         def resend(entry: OutboxEntry) -> None:
@@ -461,6 +487,7 @@ class Sender:
         if cost > cap:  # an offer below the price would hold up every later nonce, those of urgent calls too
             raise FeeCapError(call.title, cost, cap)
         fees = market.capped((cap - surcharge) // call.gas)
+        # Nodes require the balance to cover the maximum fee, even though the transaction usually pays less.
         if self._rpc.balance_of(self.address) < call.value + call.gas * fees.limit + surcharge:
             raise InsufficientFundsError(self._rpc.chain_id, self.address, call.title)
         return fees
@@ -609,5 +636,8 @@ class Sender:
 
 
 def outbox_path(chain: str, address: str, state_dir: Path) -> Path:
-    """Return an account's outbox file. `chain` is from `chain_name`, so a reset devnet gets a new outbox."""
+    """Return the path of the SQLite file that records an account's transactions on one chain.
+
+    `chain` is from `chain_name`, so a devnet that was reset gets a new file.
+    """
     return state_dir / "outbox" / f"{chain}-{address.lower()}-v{SCHEMA_VERSION}.sqlite"

@@ -1,9 +1,9 @@
-"""The outcome of transactions, simulated or read from the chain. This needs no key and sends nothing.
+"""Find the outcome of a transaction, by simulating it or by reading the chain. This needs no key and sends nothing.
 
 A call is simulated before it is signed, to find its gas limit, and after it has failed, to find the reason.
 
-Every response may come from a different node, and any node may lag. A missing receipt therefore proves nothing, even
-if the nonce is used. A transaction has failed only if a final block shows that it reverted, or contains another
+Every response may come from a different node, and any node may lag. A missing receipt therefore proves nothing, even if
+the nonce is used. A transaction has failed only if a final block shows that it reverted, or contains another
 transaction with its nonce.
 """
 
@@ -42,7 +42,7 @@ _GAS_PERCENT = 120  # of the estimate, since the state may change before the cal
 
 
 def simulate(rpc: Rpc, sender: str, call: ContractCall) -> int:
-    """Run a call on the latest state and return its gas limit.
+    """Try a contract call from the address `sender` without sending it, and return the gas limit to send it with.
 
     Raises:
         RevertedError: The call reverted.
@@ -70,8 +70,9 @@ def simulate(rpc: Rpc, sender: str, call: ContractCall) -> int:
 
 
 def explain_failure(rpc: Rpc, sender: str, call: ContractCall, receipt: Mapping[str, Any]) -> RevertedError:
-    """Find the revert reason of a mined transaction by replaying it at its block."""
+    """Return the error that says why a mined transaction reverted, by simulating it at its block."""
     tx_hash = receipt["transactionHash"].to_0x_hex()
+    # The replay below has plenty of gas, so it would succeed and hide this cause.
     if call.gas is not None and receipt["gasUsed"] >= call.gas:
         return decode_revert(call.title, b"", "it ran out of gas", transaction=tx_hash)
     blocks: list[Any] = [receipt["blockNumber"], "latest"]  # the first may be pruned
@@ -90,7 +91,10 @@ def _fields(sender: str, call: ContractCall) -> Any:
 
 
 class Tracker:
-    """Brings the outbox of `address` up to date with the chain. See `Sender` for `finality`."""
+    """Looks up on the chain what has become of the transactions of the account `address`, and records it in the outbox.
+
+    `finality` is the number of further blocks after which a block is final. The default depends on the chain.
+    """
 
     def __init__(self, rpc: Rpc, address: str, outbox: Outbox, *, finality: int | None = None) -> None:
         self._rpc = rpc
@@ -109,11 +113,14 @@ class Tracker:
         return bool(self._rpc.request("eth_getTransactionByHash", f"0x{attempt.tx_hash.hex()}"))
 
     def has_receipt(self, entry: OutboxEntry) -> bool:
-        """Return whether the node's chain contains one of an entry's attempts."""
+        """Return whether any signed version of a transaction in the outbox has been mined, according to the node."""
         return self._find_receipt(entry) is not None
 
     def outcome(self, number: int) -> Receipt | None:
-        """Look up and record the receipt of an outbox entry. Return it, or None if there is no outcome yet.
+        """Check once whether the transaction `number` of the outbox was mined, and record what the chain shows.
+
+        Returns:
+            Its receipt if it succeeded, or None if it has no outcome yet.
 
         Raises:
             RevertedError: It reverted in a final block.
@@ -128,14 +135,14 @@ class Tracker:
         return None if mined is None else self._record(entry, mined)
 
     def refresh_all(self) -> None:
-        """Update the status of all transactions that are not final."""
+        """Look up every transaction of the account whose outcome is not final, and update its state in the outbox."""
         # A new process has seen no block yet, and could otherwise be answered by a node that is behind the outbox.
         self._rpc.observe(self._outbox.last_block())
         for entry in self._outbox.unsettled():
             self.refresh(entry)
 
     def refresh(self, entry: OutboxEntry) -> None:
-        """Update a transaction's status from its receipt, or else from the block that used its nonce."""
+        """Update a transaction's state in the outbox from its receipt, or else from the block that used its nonce."""
         mined = self._find_receipt(entry)
         if mined is not None:
             recorded = (RevertedError, TransactionReplacedError, UnconfirmedRevertError)  # in the outbox
@@ -228,7 +235,7 @@ class Tracker:
             self._outbox.set_state(entry.number, TxState.SENT, number, f"{taken} in block {number}, which is not final")
 
     def _find_block_of(self, nonce: int) -> int | None:
-        """Return the number of the block that used a nonce, or None if it is unused. Searches back from the head."""
+        """Return the number of the block that used a nonce, or None if it is unused. Searches back from the latest."""
         head: int = self._rpc.w3.eth.block_number
         if self.transaction_count(head) <= nonce:
             return None
@@ -249,7 +256,8 @@ class Tracker:
     def _is_final(self, number: int, block_hash: bytes) -> bool:
         """Return whether a block has `finality` descendants.
 
-        Comparing its number with the head would not do: the block may come from a node that stopped on a dead fork.
+        Comparing its number with the latest block's would not do: the block may come from a node that stopped on a dead
+        fork.
         """
         block = self._rpc.find_block(number + self._finality)
         while block is not None and block["number"] > number and "parentHash" in block:

@@ -1,4 +1,4 @@
-"""A call, its receipt, and the errors that can come between them."""
+"""The types of a contract call and of its receipt, and the errors with which sending a transaction can fail."""
 
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -19,11 +19,18 @@ is_abandoned: ContextVar[Callable[[], bool]] = ContextVar("is_abandoned", defaul
 
 
 class TransactionRejectedError(HydraError):
-    """The call cannot be sent. Nothing was signed."""
+    """A contract call could not be sent as a transaction. Nothing was signed, so it is safe to try again."""
 
 
 def funding_remedy(chain_id: int, address: str, lacking: str, amount: str = "") -> str:
-    """Return how an account gets what it is `lacking`, such as "USDC", on this chain. A token `amount` may be known."""
+    """Return advice for an error message on how the account `address` can get more funds on this kind of chain.
+
+    Args:
+        chain_id: The chain, which tells whether to ask a host, a devnet's operator or a faucet.
+        address: The account.
+        lacking: What it lacks, such as "USDC" or "ether for gas".
+        amount: The formatted amount of tokens that it needs, if that is known.
+    """
     if chain_id == HOSTED_CHAIN:
         quoted = f'"{amount}"' if amount else "AMOUNT"
         return f"ask the host to run: hydra-node transfer {quoted} --to {address}"
@@ -34,7 +41,7 @@ def funding_remedy(chain_id: int, address: str, lacking: str, amount: str = "") 
 
 
 class InsufficientFundsError(TransactionRejectedError):
-    """The account cannot pay for the gas (or the value) of the transaction."""
+    """An account has too little of the chain's native coin for a transaction's gas or value. Nothing was signed."""
 
     def __init__(self, chain_id: int, address: str, title: str) -> None:
         super().__init__(f"{address} cannot pay for {title}", remedy=funding_remedy(chain_id, address, "ether for gas"))
@@ -51,7 +58,10 @@ class TransactionStatusUnknownError(RpcUnavailableError):
 
 
 class UnconfirmedRevertError(TransactionStatusUnknownError):
-    """The transaction reverted in a block that is not final, usually because another account was first."""
+    """A transaction reverted in a block that is not final yet, usually because another account was first.
+
+    A reorganization could still make it succeed. `error_name` is the name of the Solidity error.
+    """
 
     def __init__(self, title: str, reason: str, error_name: str) -> None:
         super().__init__(title, reason)
@@ -59,15 +69,15 @@ class UnconfirmedRevertError(TransactionStatusUnknownError):
 
 
 class TransactionReplacedError(HydraError):
-    """The transaction will never be mined: it was canceled, or another one used its nonce."""
+    """A signed transaction will never be mined, because it was canceled or another transaction used its nonce."""
 
 
 class NonceTakenError(TransactionReplacedError):
-    """Another sender with the same wallet has used the nonce, so the call can be sent again."""
+    """A transaction will never be mined, because another program with the same wallet used its nonce. Send it again."""
 
 
 class FeeCapError(TransactionRejectedError):
-    """A transaction, or the replacement of a stuck one, would cost more wei than its cap."""
+    """A transaction, or the replacement of a stuck one, would cost more in gas than the user's `max_fee` allows."""
 
     def __init__(self, title: str, cost: int, cap: int) -> None:
         # A cap that fits only this call, such as a cheap approval, would refuse the next one.
@@ -82,9 +92,14 @@ class FeeCapError(TransactionRejectedError):
 
 @dataclass(frozen=True, slots=True)
 class ContractCall:
-    """An unsigned call, named `title` in errors (for example, JobEscrow.open).
+    """An encoded contract call that is not signed yet, ready to be sent as a transaction.
 
-    An `address` of None creates a contract. `value` is in wei of the native coin. `gas` is the least gas limit.
+    Attributes:
+        title: The call's name in errors, such as "JobEscrow.claim".
+        address: The recipient, or None to create a contract.
+        data: The calldata.
+        value: The wei of the native coin to send along.
+        gas: The lowest gas limit to use, or None to estimate it.
     """
 
     title: str
@@ -101,7 +116,16 @@ class ContractCall:
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """A mined, successful transaction. `contract` is the address it created, if any; `timestamp` is chain time."""
+    """The result of a transaction that was mined and succeeded.
+
+    Attributes:
+        tx_hash: The transaction's hash.
+        block: The number of its block.
+        block_hash: The hash of that block.
+        timestamp: The time of that block, in seconds.
+        contract: The address of the contract that it created, if any.
+        events: The decoded events that it emitted from Hydra's contracts.
+    """
 
     tx_hash: bytes
     block: int
@@ -111,7 +135,7 @@ class Receipt:
     events: tuple[ContractEvent, ...]
 
     def event(self, kind: type[E]) -> E:
-        """Return the first event of this class. Raises `HydraError`."""
+        """Return the first event of the class `kind` in the transaction. Raises `HydraError` if there is none."""
         for event in self.events:
             if isinstance(event, kind):
                 return event

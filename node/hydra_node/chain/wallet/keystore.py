@@ -35,23 +35,23 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 
 
 class InvalidWalletError(HydraError):
-    """A keystore, key or wallet name is invalid."""
+    """A wallet's file, private key, name or new password is invalid."""
 
 
 class WalletNotFoundError(HydraError):
-    """The directory has no wallet with this name."""
+    """There is no wallet with the requested name on this machine."""
 
 
 class WalletExistsError(HydraError):
-    """The wallet name is in use. Wallets are never overwritten."""
+    """A wallet cannot be created, because one with its name exists. Wallets are never overwritten."""
 
 
 class WrongPasswordError(HydraError):
-    """The password does not decrypt the keystore."""
+    """The password does not decrypt the wallet's keystore file."""
 
 
 class Kdf(Enum):
-    """A key derivation function and its cost."""
+    """The key derivation function, and its cost, that turns a password into the key that encrypts a wallet's file."""
 
     STANDARD = ("scrypt", 2**18)
     LIGHT = ("pbkdf2", 1_000)
@@ -60,11 +60,11 @@ class Kdf(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Wallet:
-    """A signing account that does not expose its private key.
+    """An Ethereum account in memory, which signs transactions and messages without exposing its private key.
 
     Attributes:
-        address: Checksummed address. Wallets compare equal by address.
-        name: Name of the keystore it was loaded from, or empty.
+        address: The checksummed address. Wallets compare equal by address.
+        name: The name of the keystore file from which it was loaded, or "".
     """
 
     address: str
@@ -90,7 +90,7 @@ class Wallet:
         return cls(account.address, account)
 
     def for_host(self, host_key: bytes) -> Self:
-        """Return the account with which this key signs on a hosted network.
+        """Derive the separate account with which this wallet signs on the network of the host with this `host_key`.
 
         All hosted networks have the same chain ID. Deriving the account from the host's key keeps a signature that one
         host has obtained from being valid for another, even if somebody copies a key from one network to the next.
@@ -101,17 +101,21 @@ class Wallet:
         return replace(self.from_key(self._derive(_HOSTED_ACCOUNT + host_key)), name=self.name)
 
     def derive_secret(self, purpose: str) -> bytes:
-        """Return 32 secret bytes that the wallet's file restores. They say nothing about those of other purposes."""
+        """Derive 32 secret bytes from the wallet's private key and a `purpose`, by HKDF.
+
+        The same wallet always gives the same bytes, so they need no backup. They reveal nothing about the key, or about
+        the secrets for other purposes.
+        """
         return self._derive(_DERIVED_SECRET + purpose.encode())
 
     def _derive(self, label: bytes) -> bytes:
         return HKDF(SHA256(), length=32, salt=None, info=label).derive(bytes(self._account.key))
 
     def sign_transaction(self, transaction: Mapping[str, Any]) -> bytes:
-        """Sign and encode a transaction.
+        """Sign an Ethereum transaction with the wallet's key, and return the raw bytes to broadcast.
 
         Args:
-            transaction: Fields as in eth-account, including `nonce`, `gas`, `chainId` and the fees.
+            transaction: Its fields as in eth-account, including `nonce`, `gas`, `chainId` and the fees.
 
         Raises:
             HydraError: A field is missing or invalid.
@@ -137,7 +141,7 @@ class Wallet:
 
 @dataclass(frozen=True, slots=True)
 class WalletEntry:
-    """The metadata of a keystore, readable without its password."""
+    """The name, address and path of a stored wallet, which can be read without its password."""
 
     name: str
     address: str
@@ -145,11 +149,11 @@ class WalletEntry:
 
 
 class WalletStore:
-    """A directory of encrypted keystores.
+    """A directory of named wallets, each a password-encrypted keystore file in the format of geth and MetaMask.
 
     Args:
-        directory: Location of the NAME.json files (mode 0600). Created with mode 0700 if missing.
-        kdf: Key derivation cost for new keystores. Existing ones keep their own.
+        directory: The location of the NAME.json files (mode 0600). It is created with mode 0700 if it is missing.
+        kdf: The cost of the key derivation for new files. Existing ones keep their own.
     """
 
     def __init__(self, directory: Path, *, kdf: Kdf = Kdf.STANDARD) -> None:
@@ -204,7 +208,12 @@ class WalletStore:
         return _decrypt(self._path(name), password)
 
     def require(self, name: str) -> WalletEntry:
-        """Return a wallet's metadata without decrypting it. Raises `WalletNotFoundError`, `InvalidWalletError`."""
+        """Return the address and path of the wallet `name`, without decrypting it.
+
+        Raises:
+            WalletNotFoundError: There is no such wallet. The message lists those that exist.
+            InvalidWalletError: The name is invalid, or the file is corrupt.
+        """
         try:
             return _entry(self._path(name))
         except WalletNotFoundError as error:
@@ -213,13 +222,13 @@ class WalletStore:
             raise
 
     def check_free(self, name: str) -> None:
-        """Raise `WalletExistsError` if the name is in use, or `InvalidWalletError` if it is invalid."""
+        """Check that a new wallet can be called `name`. Raises `WalletExistsError` or `InvalidWalletError`."""
         path = self._path(name)
         if path.exists():
             raise _exists_error(name, path)
 
     def list(self) -> list[WalletEntry]:
-        """Return the valid keystores, sorted by name."""
+        """Return the name, address and path of each stored wallet, sorted by name. Corrupt files are skipped."""
         entries = []
         for path in self._files():
             with contextlib.suppress(InvalidWalletError):
@@ -245,6 +254,7 @@ class WalletStore:
         keystore = wallet._account.encrypt(password, kdf=cast(Any, kdf), iterations=work)
         private_directory(self._directory)
         try:
+            # This fails if the file exists. Checking first would let two processes overwrite each other's new key.
             create_private(path, json.dumps(keystore).encode())
         except FileExistsError:
             raise _exists_error(name, path) from None
@@ -252,7 +262,7 @@ class WalletStore:
 
 
 def check_name(name: str) -> str:
-    """Return a wallet's name if it can name a file on every system. Raises InvalidWalletError."""
+    """Return `name` if it is a valid wallet name, and a file name on every system. Raises InvalidWalletError."""
     if not _NAME.fullmatch(name):
         raise InvalidWalletError(
             f"{name[:80]!r} is not a valid wallet name", expected="a letter or digit, then letters, digits or . _ -"
@@ -269,6 +279,8 @@ def _decrypt(path: Path, password: Password) -> Wallet:
         return Wallet(account.address, account, path.stem)
     except Exception as error:  # noqa: BLE001  corruption raises many types, whose frames hold secrets
         is_wrong_password = isinstance(error, ValueError) and "MAC" in str(error)
+    # The errors are raised outside the handler, so that they are not chained to an exception whose frames hold the
+    # password.
     if is_wrong_password:
         remedy = "try again; --password-file, HYDRA_PASSWORD_FILE and HYDRA_PASSWORD override the prompt"
         raise WrongPasswordError(f"wrong password for {path}", remedy=remedy)
@@ -280,7 +292,11 @@ def _exists_error(name: str, path: Path) -> WalletExistsError:
 
 
 def read_secret(path: Path) -> str:
-    """Read a secret, such as a private key. Raises `InvalidWalletError`, which never quotes the content."""
+    """Read a short secret text, such as a private key, from a file, without surrounding whitespace.
+
+    Raises:
+        InvalidWalletError: The file is unreadable, too long or not text. The error never quotes the content.
+    """
     try:
         with path.open("rb") as file:
             raw = file.read(MAX_SECRET_FILE + 1)

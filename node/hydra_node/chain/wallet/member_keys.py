@@ -1,8 +1,8 @@
-"""The keys of a hosted network's members. Like an SSH key without a passphrase, each is a private file.
+"""Store the keys of a hosted network's members. Like an SSH key without a passphrase, each is a private file.
 
 A key is random, so it reveals nothing about a wallet that is used elsewhere. It lies in a folder that is named after
-the host, where no other network looks for it. Whoever steals it can act as that member until the host removes them,
-and gains nothing on any other network.
+the host, where no other network looks for it. Whoever steals it can act as that member until the host removes them, and
+gains nothing on any other network.
 """
 
 import contextlib
@@ -20,21 +20,23 @@ KEY_BYTES = 32
 
 @dataclass(frozen=True, slots=True)
 class MemberKeys:
-    """The `folder` with this machine's keys for one hosted network. Each NAME.key in it is one member."""
+    """The unencrypted keys with which this machine acts on one hosted network, as files NAME.key in `folder`."""
 
     folder: Path
 
     def path(self, name: str) -> Path:
-        """Return the file of a key, which need not exist. Raises InvalidWalletError if the name is invalid."""
+        """Return the path of the key file `name`, which need not exist. Raises InvalidWalletError for a bad name."""
         return self.folder / f"{check_name(name)}.key"
 
     def names(self) -> list[str]:
+        """Return the sorted names of the keys that this machine has for the network."""
         return sorted(path.stem for path in self.folder.glob("*.key"))
 
     def create(self, name: str, key: bytes | None = None) -> Wallet:
-        """Store a random key, or the given one, unless the name has a key already. Return the key that it has now.
+        """Store a private key under `name` unless one exists, and return the wallet of the key that is stored now.
 
-        The file appears whole or not at all, and is on disk before any host can learn of the key.
+        The key is `key`, or else random. The file appears whole or not at all, and is on disk before any host can learn
+        of the key.
         """
         private_directory(self.folder.parent)
         private_directory(self.folder)
@@ -43,7 +45,12 @@ class MemberKeys:
         return self.load(name)
 
     def load(self, name: str) -> Wallet:
-        """Return a key. Raises WalletNotFoundError, or InvalidWalletError if it is damaged or others can read it."""
+        """Read the private key `name` for this hosted network, and return it as a wallet.
+
+        Raises:
+            WalletNotFoundError: There is no such key.
+            InvalidWalletError: The file is damaged, or other users can read it.
+        """
         path = self.path(name)
         if not path.exists():
             remedy = f"ask the host for a link, and run: hydra-node join LINK --wallet {name}"

@@ -1,4 +1,7 @@
-"""Keystore passwords from a file, the environment or a prompt, but never from the command line."""
+"""Obtain a wallet's password from a file, the environment or a prompt.
+
+It is never taken from the command line, which other users of the machine can see.
+"""
 
 import contextlib
 import getpass
@@ -18,7 +21,7 @@ _withheld_variables: dict[str, str] = {}
 
 
 class Password(str):
-    """A string that cannot be pickled and is hidden from `repr`, and thus from tracebacks that show locals."""
+    """A password string that cannot be pickled and is hidden from `repr`, and thus from tracebacks that show locals."""
 
     __slots__ = ()
 
@@ -39,10 +42,13 @@ def withhold_from_descendants() -> None:
 
 
 def read_password(file: Path | None = None, *, prompt: str = "Wallet password: ", confirm: bool = False) -> Password:
-    """Return the password from the first of `file`, HYDRA_PASSWORD_FILE, HYDRA_PASSWORD and a prompt.
+    """Return a wallet's password from the first available of `file`, HYDRA_PASSWORD_FILE, HYDRA_PASSWORD and a prompt.
 
-    The prompt asks twice with `confirm`. One trailing newline is stripped from a file; the file `-` is standard input.
-    Raises `HydraError`.
+    The prompt asks twice with `confirm`. One trailing newline is stripped from a file, and the file `-` is standard
+    input.
+
+    Raises:
+        HydraError: There is no source, the password is empty or too long, or the two entries differ.
     """
     environment = {**_withheld_variables, **os.environ}
     if file is None and environment.get(PASSWORD_FILE_VARIABLE):

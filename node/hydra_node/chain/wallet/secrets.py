@@ -1,7 +1,8 @@
-"""Durable storage of commit-reveal salts, so that a process can still reveal after a crash.
+"""Store the secrets of commit-reveal schemes durably, so that a process can still reveal them after a crash.
 
-A record is fsynced before the commitment is sent and deleted once the reveal is mined. Each record is one file with
-mode 0600 in a directory with mode 0700.
+Submissions and ballots are first put on chain as a salted hash, and revealed later. A record is flushed to disk before
+its commitment is sent, and deleted once the reveal is mined. Each record is one file with mode 0600 in a directory with
+mode 0700.
 """
 
 import logging
@@ -31,17 +32,25 @@ class _Binary(msgspec.Struct):
 
 
 class SecretStore:
-    """One participant's secrets, under keys such as `round-12` or `job-3-submission`."""
+    """A directory of private records, such as a ballot and its salt, that are kept until they are revealed on chain.
+
+    Each record has a key such as `round-12` or `job-3-submission`.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     @staticmethod
     def new_salt() -> bytes:
+        """Return 32 random bytes with which to hide a value in a hash commitment."""
         return os.urandom(SALT_BYTES)
 
     def put(self, key: str, record: Mapping[str, Value]) -> None:
-        """Store a record durably and idempotently. Raises `HydraError`."""
+        """Write a secret `record` to disk under `key`, durably. Writing the same record again does nothing.
+
+        Raises:
+            HydraError: A different record has this key, or the key or the record is invalid.
+        """
         if any(isinstance(value, bool) or not isinstance(value, Value) for value in record.values()):
             raise HydraError(f"the secret {key!r} could not be read back", expected="only int, str and bytes")
         packed = {name: _Binary(bytes(value)) if isinstance(value, bytes) else value for name, value in record.items()}
@@ -60,7 +69,10 @@ class SecretStore:
                 ) from None
 
     def get(self, key: str) -> dict[str, Value] | None:
-        """Return a record, or None. A damaged file is deleted, so that its record can be derived or fetched again."""
+        """Return the secret record with this `key`, or None if there is none.
+
+        A damaged file is deleted, so that its record can be derived or fetched again.
+        """
         path = self._path(key)
         try:
             with filesystem.open_shared(path) as file:
@@ -75,13 +87,13 @@ class SecretStore:
         return {name: value.base64 if isinstance(value, _Binary) else value for name, value in packed.items()}
 
     def delete(self, key: str) -> None:
-        """Delete a record if it exists. Call this only after the reveal is mined."""
+        """Delete the secret record with this `key`, if it exists. Call this only after its reveal is mined."""
         filesystem.remove(self._path(key))
         if self._directory.is_dir():
             filesystem.sync_directory(self._directory)
 
     def pending(self, prefix: str = "") -> dict[str, dict[str, Value]]:
-        """Return the unrevealed records whose keys start with `prefix`."""
+        """Return, by key, the stored secret records whose keys start with `prefix`. They are those not yet revealed."""
         keys = sorted(path.name.removesuffix(_SUFFIX) for path in self._directory.glob(f"*{_SUFFIX}"))
         records = {key: self.get(key) for key in keys if key.startswith(prefix) and _KEY.fullmatch(key)}
         return {key: record for key, record in records.items() if record is not None}

@@ -1,4 +1,4 @@
-"""Signer recovery for personal messages (EIP-191) and typed data (EIP-712)."""
+"""Recover the address that signed a personal message (EIP-191) or typed data (EIP-712)."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -26,7 +26,10 @@ def recover_typed_data_signer(typed: Mapping[str, Any], signature: bytes) -> str
 
 
 def is_canonical(signature: bytes) -> bool:
-    """Return whether a signature has the only one of its several encodings that the contracts accept (EIP-2)."""
+    """Return whether an ECDSA signature is in the one form that the contracts accept: a low `s`, and `v` of 27 or 28.
+
+    See EIP-2. Anybody can turn a valid signature into another form that recovers the same signer.
+    """
     if len(signature) != SIGNATURE_BYTES:
         return False
     return int.from_bytes(signature[32:64]) <= _CURVE_ORDER // 2 and signature[64] in _RECOVERY_IDS

@@ -1,5 +1,6 @@
-"""An Ethereum chain in one process, so that trying Hydra needs no other program: py-evm behind JSON-RPC on loopback.
+"""An Ethereum chain in one Python process, so that Hydra needs no other program: py-evm behind a JSON-RPC server.
 
-It has the methods that Hydra and a browser's wallet need, and never reorganizes. Start reading at `api`, which hands
-transactions to the `producer`, which builds the blocks of `evm`. Only this package imports py-evm.
+It has the methods that Hydra and a browser's wallet need, and never reorganizes. Start at `api`, which answers requests
+and hands transactions to the `producer`. The producer decides when to mine, `evm` executes the blocks, and `store`
+keeps them in SQLite. `__main__` runs the chain as a devnet's process.
 """

@@ -31,6 +31,7 @@ Json = dict[str, Any]
 
 
 def block_view(block: SealedBlock, *, full: bool) -> Json:
+    """Format a block as JSON-RPC returns it: with its transactions in `full`, or only their hashes."""
     header = block.header
     transactions: list[Any] = [encode_hex(transaction.hash) for transaction in block.transactions]
     if full:
@@ -49,6 +50,7 @@ def block_view(block: SealedBlock, *, full: bool) -> Json:
 
 
 def transaction_view(transaction: SignedTransactionAPI) -> Json:
+    """Format a transaction that is not mined yet as `eth_getTransactionByHash` returns it."""
     return {
         "hash": encode_hex(transaction.hash),
         "blockNumber": None,
@@ -62,10 +64,12 @@ def transaction_view(transaction: SignedTransactionAPI) -> Json:
 
 
 def mined_transaction_view(block: SealedBlock, index: int) -> Json:
+    """Format the transaction at `index` of a block as `eth_getTransactionByHash` returns it."""
     return transaction_view(block.transactions[index]) | _position(block, index)
 
 
 def receipt_view(block: SealedBlock, index: int) -> Json:
+    """Format the receipt of the transaction at `index` of a block as `eth_getTransactionReceipt` returns it."""
     transaction = block.transactions[index]
     receipt = block.receipts[index]
     earlier_gas = block.receipts[index - 1].gas_used if index else 0
@@ -84,7 +88,7 @@ def receipt_view(block: SealedBlock, index: int) -> Json:
 
 
 def log_views(block: SealedBlock, index: int) -> list[Json]:
-    """Format the logs of one transaction. They are numbered through the whole block."""
+    """Format the logs of the transaction at `index` of a block for JSON-RPC. They are numbered within the block."""
     first = sum(len(receipt.logs) for receipt in block.receipts[:index])
     position = _position(block, index)
     return [
@@ -110,7 +114,11 @@ def _position(block: SealedBlock, index: int) -> Json:
 
 
 def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> ComputationAPI:
-    """Run a call without changing the state. Raises RefusalError if it fails, with the data of a revert."""
+    """Run a contract call in the EVM with this much `gas`, undo its changes to `state`, and return the computation.
+
+    Raises:
+        RefusalError: The call failed. For a revert, the error has the revert data.
+    """
     if message.value > state.get_balance(message.sender):
         raise RefusalError("insufficient funds for transfer")
     snapshot = state.snapshot()
@@ -123,6 +131,7 @@ def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> Co
             value=message.value,
             data=message.payload,
         )
+        # A simulated call has no signature, so its sender is set directly.
         transaction = cast(SignedTransactionAPI, SpoofTransaction(unsigned, from_=message.sender))
         computation = state.apply_transaction(transaction)
     except ValidationError as error:
@@ -137,7 +146,13 @@ def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> Co
 
 
 class Simulation(NamedTuple):
-    """What a successful call returns, the gas that it uses, and whether it calls other contracts."""
+    """The result of simulating a contract call that succeeded.
+
+    Attributes:
+        output: The bytes that the call returned.
+        gas: The gas that it used.
+        is_nested: Whether it called other contracts.
+    """
 
     output: bytes
     gas: int
@@ -145,16 +160,17 @@ class Simulation(NamedTuple):
 
 
 def simulate(state: StateAPI, message: SimulatedCall, max_gas: int = GAS_LIMIT) -> Simulation:
-    """Like `execute`, with a result that is small enough to cache."""
+    """Run a contract call without changing `state`, and return its output and gas use. Raises RefusalError."""
     computation = execute(state, message, max_gas)
     gas = max_gas - computation.get_gas_remaining() + computation.data_floor_gas
     return Simulation(computation.output, gas, is_nested=bool(computation.children))
 
 
 def estimate(state: StateAPI, message: SimulatedCall, simulation: Simulation, max_gas: int = GAS_LIMIT) -> int:
-    """Return a gas limit with which a call succeeds, given its `simulation` with `max_gas`.
+    """Return a gas limit with which a contract call succeeds, given its `simulation` with `max_gas`.
 
-    Because of the 63/64 rule, nested calls need slightly more than they use. So the search gallops upward from that.
+    A call can pass on only 63/64 of its gas (EIP-150), so nested calls need slightly more than they use. The search
+    therefore starts at the gas used, and goes upward in doubling strides.
     """
     gas = simulation.gas
     stride = gas // 32
@@ -172,7 +188,7 @@ def estimate(state: StateAPI, message: SimulatedCall, simulation: Simulation, ma
 
 
 def decode_transaction(raw: bytes) -> SignedTransactionAPI:
-    """Return a transaction whose signature is valid. Raises RefusalError."""
+    """Decode a raw signed Ethereum transaction, and check its signature. Raises RefusalError if it is invalid."""
     try:
         transaction = PragueVM.get_transaction_builder().decode(raw)
         transaction.validate()
@@ -194,20 +210,22 @@ def _block_tag(value: object) -> str | int:
 
 
 BlockTag = Annotated[str | int, _block_tag]
-"""A block's number, or one of the names of the head."""
+"""A JSON-RPC parameter that selects a block: its number, or a name such as "latest". All names mean the latest block.
+"""
 
 
 class _Moment(NamedTuple):
-    """The number of a block, and the chain time if that block is the head. For any other block, the time is 0."""
+    """The number of a block, and the chain time if that block is the latest. For any other block, the time is 0."""
 
     block: int
     time: int
 
 
 class EthApi:
-    """The part of Ethereum's JSON-RPC API that Hydra and wallets use, and two methods that skip time.
+    """The Ethereum JSON-RPC methods of the embedded chain: those that Hydra and wallets use, and two that tests use.
 
-    A call or a transaction may use up to `max_gas`.
+    Those two, `evm_mine` and `evm_increaseTime`, mine a block and skip time. A call or a transaction may use up to
+    `max_gas`.
     """
 
     def __init__(self, producer: BlockProducer, max_gas: int = GAS_LIMIT) -> None:
@@ -220,6 +238,7 @@ class EthApi:
         self._estimating = asyncio.Lock()
 
     def methods(self) -> dict[str, Callable[..., Any]]:
+        """Return the handler of each JSON-RPC method by name, for `jsonrpc.application` or `jsonrpc.respond`."""
         return {
             "net_version": lambda: str(self._chain.chain_id),
             "eth_chainId": lambda: hex(self._chain.chain_id),
@@ -264,7 +283,10 @@ class EthApi:
             return await asyncio.to_thread(self.estimate_gas, message, tag)
 
     def estimate_gas(self, message: SimulatedCall, tag: BlockTag) -> str:
-        """Answer `eth_estimateGas` in this thread, without waiting for other estimates."""
+        """Return, in hex, a gas limit with which a call succeeds at the block `tag`. Blocking.
+
+        Unlike the method `eth_estimateGas`, this does not queue behind other estimates.
+        """
         moment = self._moment(tag)
         simulation = self._cached_simulation(message, moment)  # a sender has usually just made the same call
         return hex(estimate(self._state(*moment), message, simulation, self._max_gas))
@@ -273,7 +295,11 @@ class EthApi:
         return self.submit(decode_transaction(raw))
 
     def submit(self, transaction: SignedTransactionAPI) -> str:
-        """Check a decoded transaction, add it to the pool, and return its hash. Raises RefusalError."""
+        """Check a decoded transaction, hand it to the block producer, and return its hash in hex.
+
+        Raises:
+            RefusalError: No block could include the transaction, or the pool of pending transactions refuses it.
+        """
         self._check(transaction)
         self._producer.submit(transaction)
         return encode_hex(transaction.hash)
@@ -348,7 +374,7 @@ class EthApi:
         return tag if isinstance(tag, int) else self._chain.head.block_number
 
     def _moment(self, tag: BlockTag) -> _Moment:
-        # The time is read before the head, so that a client never misses a block that is older than the time.
+        # The time is read before the latest block, so that a client never misses a block that is older than the time.
         time = 0 if isinstance(tag, int) else self._producer.chain_time()
         return _Moment(self._number(tag), time)
 

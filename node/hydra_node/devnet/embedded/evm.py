@@ -1,4 +1,4 @@
-"""py-evm as a chain with a single block producer."""
+"""Execute and store the blocks of the embedded chain with py-evm. The chain has a single block producer."""
 
 import logging
 import time
@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class SealedBlock:
-    """A block with its receipts."""
+    """A mined block of the embedded chain: its header, its transactions, and the receipt of each transaction."""
 
     header: BlockHeaderAPI
     transactions: Sequence[SignedTransactionAPI]
@@ -58,9 +58,10 @@ class _SharedTimestampVM(_FixedFeeVM):
 
 
 class EvmChain:
-    """The blocks and their states. Calls to `build` must take turns; other methods are thread-safe.
+    """The blocks and account states of the embedded Ethereum chain, executed by py-evm and stored in a database.
 
-    Readers ignore everything above `head`, so a block becomes visible only after it has been committed.
+    Calls to `build` must take turns; the other methods are thread-safe. Readers ignore everything above `head`, which
+    is the header of the latest block, so a block becomes visible only after it has been committed.
     """
 
     def __init__(self, database: ChainDatabase, chain: Chain, chain_id: int) -> None:
@@ -80,9 +81,12 @@ class EvmChain:
         *,
         shares_timestamps: bool = False,
     ) -> Self:
-        """Open a chain. A new one begins at `timestamp` with `balances` in wei. Raises DatabaseUnusableError.
+        """Open the chain in `database`, or create one that begins at this `timestamp` with these `balances` in wei.
 
-        With `shares_timestamps`, a block may have the timestamp of its parent.
+        With `shares_timestamps`, a block may have the same timestamp as its parent.
+
+        Raises:
+            DatabaseUnusableError: The database holds a chain with another ID.
         """
         vm = _SharedTimestampVM if shares_timestamps else _FixedFeeVM
         rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, vm),), chain_id=chain_id)
@@ -98,21 +102,23 @@ class EvmChain:
         return cls(database, rules(AtomicDB(database)), chain_id)
 
     def block(self, number: int) -> SealedBlock | None:
+        """Return the block with this `number`, or None if it has not been mined yet."""
         return self._cached_block(number) if number <= self.head.block_number else None
 
     def used_blocks(self, first: int, last: int) -> Iterator[SealedBlock]:
-        """Yield the blocks with transactions in an inclusive range. Most blocks are empty, and are not even read."""
+        """Yield the blocks from `first` to `last` inclusive that have transactions. Empty ones are not read."""
         for number in self._database.used_blocks(first, min(last, self.head.block_number)):
             yield self._cached_block(number)
 
     def find_block(self, block_hash: bytes) -> SealedBlock | None:
+        """Return the block with this hash, or None if the chain has none."""
         try:
             return self.block(self._chain.get_block_header_by_hash(Hash32(block_hash)).block_number)
         except HeaderNotFound:
             return None
 
     def find_transaction(self, transaction_hash: bytes) -> tuple[SealedBlock, int] | None:
-        """Return the block that contains a transaction, and the transaction's index."""
+        """Return the block that contains the transaction with this hash, and its index there, or None if unmined."""
         try:
             number, index = self._chain.chaindb.get_transaction_index(Hash32(transaction_hash))
         except TransactionNotFound:
@@ -121,7 +127,7 @@ class EvmChain:
         return None if block is None else (block, index)
 
     def state(self, header: BlockHeaderAPI, at_time: int = 0) -> StateAPI:
-        """Return a scratch copy of the state after a block, in which calls pay no base fee.
+        """Return a scratch copy of the accounts and storage after a block, for simulating calls without a base fee.
 
         Calls run at the block's timestamp, or at the chain time `at_time` if that is later.
         """
@@ -131,11 +137,11 @@ class EvmChain:
         return PragueVM.build_state(blocks.db, context, ChainContext(self.chain_id), ancestors)
 
     def build(self, candidates: Sequence[SignedTransactionAPI], timestamp: int, budget: float) -> set[bytes]:
-        """Execute candidates in order, seal a block, commit it, and make it the head.
+        """Mine the next block: execute the `candidates` in order, and commit the block with this `timestamp` to disk.
 
         Returns:
-            The hashes of those that were mined or are invalid. At least one is tried. The others exceed `budget`
-            seconds or the block's gas limit, and can go into the next block.
+            The hashes of the candidates that were mined or are invalid. The others did not fit into `budget` seconds or
+            the block's gas limit, or follow a gap in their sender's nonces, and can go into a later block.
         """
         header = self._chain.create_header_from_parent(
             self.head,
@@ -172,6 +178,7 @@ class EvmChain:
         if mined:
             self._database.mark_used(block.number)
         self._database.commit()
+        # This comes last, so that no client sees a block that a crash could still undo.
         self.head = block.header
         return tried
 

@@ -1,4 +1,4 @@
-"""py-evm's key-value store, on SQLite."""
+"""The key-value database in which py-evm keeps the embedded chain, stored in SQLite."""
 
 import sqlite3
 import threading
@@ -21,11 +21,14 @@ CREATE TABLE IF NOT EXISTS used_block (number INTEGER PRIMARY KEY);
 
 
 class DatabaseUnusableError(HydraError):
-    """The chain's database is damaged, is in use, or belongs to another chain."""
+    """The database of the embedded chain is damaged, is in use by another process, or belongs to another chain."""
 
 
 class ChainDatabase(BaseDB):
-    """A thread-safe store. A crash or a power cut loses exactly the writes since the last `commit`."""
+    """The SQLite key-value store in which py-evm keeps the embedded chain's blocks and state. Thread-safe.
+
+    A crash or a power cut loses exactly the writes since the last `commit`.
+    """
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._db = db
@@ -33,7 +36,11 @@ class ChainDatabase(BaseDB):
 
     @classmethod
     def open(cls, directory: Path | None) -> Self:
-        """Open and lock the database in `directory`, or create one in memory. Raises DatabaseUnusableError."""
+        """Open and lock the chain's database in `directory`, or create one in memory if that is None.
+
+        Raises:
+            DatabaseUnusableError: The database is damaged, or another process has it open.
+        """
         location = ":memory:" if directory is None else private_directory(directory) / "chain.sqlite"
         try:
             db = sqlite3.connect(location, timeout=0, check_same_thread=False)
@@ -60,17 +67,18 @@ class ChainDatabase(BaseDB):
             self._db.execute("DELETE FROM entry WHERE key = ?", (key,))
 
     def mark_used(self, number: int) -> None:
-        """Record that a block has transactions."""
+        """Record that the block with this `number` has transactions, so that searches can skip empty blocks."""
         with self._lock:
             self._db.execute("INSERT OR IGNORE INTO used_block VALUES (?)", (number,))
 
     def used_blocks(self, first: int, last: int) -> list[int]:
-        """Return the numbers of the blocks with transactions in an inclusive range, in order."""
+        """Return the numbers of the blocks from `first` to `last` inclusive that have transactions, in order."""
         with self._lock:
             rows = self._db.execute("SELECT number FROM used_block WHERE number BETWEEN ? AND ?", (first, last))
             return sorted(number for (number,) in rows)
 
     def commit(self) -> None:
+        """Make all writes since the previous commit durable, atomically."""
         with self._lock:
             self._db.commit()
 

@@ -62,6 +62,7 @@ def intake_of(history: EventStore, campaign: int) -> IntakeTotals:
 def _add_intake(
     previous: IntakeTotals, new: Sequence[Committed | Revealed | Revoked | Expired], history: EventStore
 ) -> IntakeTotals:
+    # A fold must not change its previous state, which other threads may be reading.
     totals = IntakeTotals(*(copy(getattr(previous, each.name)) for each in fields(previous)))
     for event in new:
         if isinstance(event, Committed):

@@ -235,4 +235,5 @@ def _plan_room(empty: Capacity, wanted: int, window: int | None, ceilings: Ceili
 
     least = LEAST_ROOM * max(wanted, empty.max_items)
     most = min(MOST_ROOM * wanted, MAX_TOTAL_ITEMS)
+    # The needs grow with the number of items, so a binary search finds the largest number that fits.
     return with_room(least + bisect_left(range(least + 1, most + 1), True, key=exceeds))

@@ -145,10 +145,12 @@ def assess_clips(measures: Sequence[ClipMeasures], speakers: Sequence[str]) -> l
     _, groups = np.unique(speakers, return_inverse=True)
     evidence = _weigh_faults(measures, groups)
     strongest = np.max(list(evidence.values()), axis=0)
+    # This maps the evidence to the range from 0 to 1, and gives 0.5 where it becomes convincing.
     scores = strongest**2 / (strongest**2 + _CONVINCING**2)
 
     is_convincing = {fault: values >= _CONVINCING for fault, values in evidence.items()}
     is_convincing[ClipFault.WRONG_SENTENCE] &= np.array([_fits_by_chance(clip) for clip in measures])
+    # `np.select` takes the first convincing fault, so a cause is named before its effects.
     reasons = np.select(list(is_convincing.values()), range(1, len(evidence) + 1))
     faults = [ClipFault.NONE, *evidence]
     return [

@@ -126,6 +126,7 @@ def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | 
     packed = ipfs.cat(Cid.parse(declared.cid), MAX_PROMPTS_BYTES, timeout=timeout)
     prompts = Prompts(policy.view, declared.columns, items.unpack(packed, max_items=declared.count))
     distinct = len(set(prompts.posted))
+    # A prompt is known by its index, so a repeated one would have two, and its answers would be counted for only one.
     if distinct != declared.count:
         raise MalformedSubmissionError(f"the campaign has {distinct} distinct prompts", expected=str(declared.count))
     return prompts

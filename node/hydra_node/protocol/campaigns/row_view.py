@@ -147,6 +147,7 @@ class RowView:
 
     def is_well_formed(self, item: Item) -> bool:
         """Return whether untrusted bytes decode as a row of this campaign. Its last text must not be blank."""
+        # The size is checked first, so that an oversized item is never decoded.
         if len(item) > self.item_bytes:
             return False
         try:

@@ -147,6 +147,7 @@ def certified_head_of(
 
 
 def _advance(head: CertifiedHead, moves: Sequence[Certified | Restarted | Seated]) -> CertifiedHead:
+    """Return the certified head after further certifications, restarts and seatings."""
     restarts = list(head.restarts)
     certifications = list(head.certifications)
     step = head.step

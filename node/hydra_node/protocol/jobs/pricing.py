@@ -93,6 +93,8 @@ def price(
     """
     samples = spec.steps * spec.global_batch
     fees = [fee] if fee else _possible_fees(market, reward, least_pay=samples * max(1, rate))
+    # A higher fee lowers the pay, and with it the default stake and the amount of auditing. So the fees are tried in
+    # turn.
     for validator_fee in fees:
         sample_rate = rate or _sample_rate(reward - validator_fee, samples)
         trainer_stake = stake or _default_stake(spec, samples_per_s, market, sample_rate)

@@ -176,6 +176,7 @@ class _Enrolling:
         return _Enrolling(self.enrollment, self.launch, *tables, self.wasted_offers.copy(), self.joined_at.copy())
 
     def reseat(self, event: events.Seated, head_step: int) -> None:
+        """Apply a seating, which lists every trainer that is offered a seat, and whether each took it."""
         before = self.seated_in.keys() - self.unseated_at.keys()
         after = [wallet for wallet, is_taken in zip(event.trainers, event.taken, strict=True) if is_taken]
         self.offers.update(set(event.trainers) - before)
@@ -187,6 +188,7 @@ class _Enrolling:
                 self.unseated_at.pop(wallet, None)
 
     def forget(self, wallet: str, left_at: int) -> None:
+        """Remove a trainer that has left without having worked. Leaving a seat too soon counts as turning it down."""
         stayed = left_at - self.joined_at.pop(wallet, 0)
         if wallet in self.seated_in and stayed < MIN_STAY_SECONDS:
             self.wasted_offers[wallet] += 1
